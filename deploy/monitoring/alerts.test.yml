@@ -324,6 +324,23 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksDataLost fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="DATA_LOST"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDataLost", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksDataLost is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="DATA_LOST"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDataLost", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
   - name: MksAdapterFails fires
     interval: 1m
     input_series:

@@ -143,6 +143,13 @@ groups:
           summary: "The disk of {{ $labels.instance }} returns corrupt data."
           command: dmesg -l err
 
+      - alert: MksDataLost
+        expr: max by (job) (mks_warnings{code="DATA_LOST"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Damage on several disks may have cost acknowledged writes."
+          command: mks doctor
+
       - alert: MksAdapterFails
         expr: |
           increase(mks_adapter_failures_total[10m]) > 0

@@ -93,6 +93,11 @@ pub use wit::{Failure, Figures};
 /// charge, a result could hold an unlimited number of empty entries.
 const ENTRY_BYTES: usize = 16;
 
+/// If an empty file with this name is among the files at [`StorageEngine::open`], the store is damaged, and the node
+/// wants to copy what is left of it. The engine should skip what it can't read, and change no file. It may then return
+/// earlier values and deleted ones, and it gets no writes. An engine that ignores this file loses nothing but that copy.
+pub const DAMAGED_FILE: &str = "mks-damaged";
+
 /// The arguments of [`StorageEngine::open`].
 pub struct Opening {
     /// The storage options that the operator has set. Also contains the memory limit of this plugin instance

@@ -131,6 +131,7 @@ fn moving(moves: &v1::MovesResponse) -> Option<String> {
         Some(change) => {
             Some(moves.waits.first().cloned().unwrap_or_else(|| format!("{} partitions are left", change.left)))
         }
+        None if !moves.rebuilds.is_empty() => Some(format!("node {} is being rebuilt", moves.rebuilds[0].node)),
         None => (moves.asked != moves.settled).then(|| "the cluster computes the new owners".to_owned()),
     }
 }

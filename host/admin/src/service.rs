@@ -3,6 +3,7 @@
 mod rights;
 mod keyspaces;
 mod members;
+mod rebuilds;
 mod moves;
 mod lifecycle;
 mod copies;
@@ -253,6 +254,13 @@ impl Admin for AdminService {
 
     async fn change_members(&self, request: Request<ChangeMembersRequest>) -> Result<Response<ChangePlan>, Status> {
         self.answer(self.change(request).await)
+    }
+
+    async fn rebuild_node(
+        &self,
+        request: Request<v1::RebuildNodeRequest>,
+    ) -> Result<Response<v1::RebuildNodeResponse>, Status> {
+        self.answer(self.rebuild(request).await)
     }
 
     async fn list_regions(

@@ -5,6 +5,7 @@ use crate::marks::{Marks, OldCopy};
 use mks_logic::cluster::Addresses;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{ResolverHash, Store, StoreError};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,10 @@ pub struct Options {
     pub marks: Arc<Marks>,
     /// Whether to start although a witness has seen the data directory in a later state.
     pub accept_old_copy: bool,
+    /// The data directory, which gets copies of what a rebuild needs. `None` if the store is in memory.
+    pub directory: Option<PathBuf>,
+    /// Whether the store is the result of a rebuild that has not kept the epoch log.
+    pub has_lost_log: bool,
     /// The addresses that this node advertises to other nodes.
     pub addresses: Addresses,
     /// The failure domain of this node, such as a rack.
@@ -113,8 +118,8 @@ pub enum StartError {
     /// This node should bootstrap a cluster, but a seed node already belongs to one.
     #[error(
         "{address} already belongs to the cluster {cluster:032x}, and this data directory is empty: a second cluster \
-         would split your data. Start without --bootstrap to join it. If this node has lost its disk, also give it a \
-         new --id and --data-dir, then replace the old node (mks node replace)"
+         would split your data. Start without --bootstrap to join it. If this node has lost its disk, run \
+         `mks node rebuild` with its id, and start it again"
     )]
     ClusterExists {
         /// The address of the seed node.
@@ -146,6 +151,9 @@ pub enum StartError {
         /// The peer address of the running member.
         address: String,
     },
+    /// The leader does not let this node return with a new store.
+    #[error("{0}")]
+    NoRebuild(String),
     /// A newer release wrote the data directory, at a feature level that this release does not support.
     #[error(
         "this data directory belongs to a cluster at feature level {level}, but this release supports levels up to \

@@ -3,21 +3,23 @@
 use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
 use super::leadership::Leadership;
+use super::member_file::MemberFile;
 use super::network::discovered::DiscoveredAddresses;
 use super::network::{LastContact, Network};
 use super::options::{Options, StartError, Timing};
 use super::propose::CONFIRM_WAIT;
+use super::restore::restore;
 use super::seeds;
 use super::serve::SERVED_MAX;
 use super::shared::SharedLog;
-use super::storage::{LogStore, Machine, stored_level};
+use super::storage::{LogStore, Machine, VoteFile, stored_level};
 use super::tasks::fence::watch_fences;
-use super::tasks::{admission, catch_up, election, level, reconcile};
+use super::tasks::{admission, catch_up, election, level, rebuilds, reconcile};
 use super::wire::{Kind, ServeError};
 use crate::marks::save_history;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Applied, Entry, State};
+use mks_logic::cluster::{Applied, BootIds, Entry, State};
 use mks_logic::model::id::NodeId;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -55,29 +57,26 @@ impl RaftLog {
     /// # Errors
     /// After a [`StartError`], no task is left running.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
+        let owed = if options.has_lost_log { restore(&options).await? } else { None };
         let level = stored_level(options.store.as_ref())?;
         let supported = options.level;
         if level > supported {
             return Err(StartError::OldRelease { level, supported });
         }
-        let mut identity = Identity::open(options.store.as_ref(), options.node)?;
+        let identity = Identity::open(options.store.as_ref(), options.node)?;
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();
         let boot_id = random_id()?;
-        let history = options.marks.load(&*options.store, identity.directory, boot_id, options.accept_old_copy)?;
-        if identity.cluster != 0 {
-            let known = Arc::clone(&state.borrow());
-            seeds::check_return(&options, identity.cluster, &known).await?;
-        } else if options.bootstrap {
-            seeds::check_no_cluster(&options).await?;
-            identity = Identity { cluster: random_id()?, founder: true, ..identity };
-            identity.save(options.store.as_ref())?;
-        } else if options.join.iter().all(|address| *address == options.addresses.peer) {
-            return Err(StartError::NoCluster);
-        }
+        let is_accepted = options.accept_old_copy || options.has_lost_log;
+        let history = options.marks.load(&*options.store, identity.directory, boot_id, is_accepted)?;
+        let known = Arc::clone(&state.borrow());
+        let identity = check_start(&options, identity, &known).await?;
         save_history(options.store.as_ref(), &history)?;
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
+        // A store that has lost its log can't show which process ran last. It counts only after its rebuild.
+        let boot_ids = if options.has_lost_log { BootIds::default() } else { boot_ids };
+        let log = log.with_vote_file(VoteFile::new(options.directory.clone()), owed).await?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
         let leadership = Leadership::default();
@@ -104,6 +103,7 @@ impl RaftLog {
             info!(cluster = format!("{:032x}", identity.cluster), "creating a cluster");
         }
         let core = Arc::new(SharedLog {
+            member_file: options.directory.clone().map(MemberFile::new).map(Arc::new),
             options,
             raft,
             machine,
@@ -113,6 +113,7 @@ impl RaftLog {
             cluster,
             boot_id,
             boot_ids,
+            owed,
             admissions: tokio::sync::Mutex::new(()),
             discovered,
             last_contact,
@@ -160,6 +161,7 @@ impl RaftLog {
         if let Err(error) = self.core.raft.shutdown().await {
             warn!(%error, "the epoch log did not stop cleanly");
         }
+        rebuilds::save_member_file(&self.core).await;
     }
 }
 
@@ -185,6 +187,20 @@ impl EpochLog for RaftLog {
     }
 }
 
+/// Asks the other nodes whether this one may start. Returns its identity, which is new if it creates a cluster.
+async fn check_start(options: &Options, mut identity: Identity, known: &State) -> Result<Identity, StartError> {
+    if identity.cluster != 0 {
+        seeds::check_return(options, identity.cluster, known).await?;
+    } else if options.bootstrap {
+        seeds::check_no_cluster(options).await?;
+        identity = Identity { cluster: random_id()?, founder: true, ..identity };
+        identity.save(options.store.as_ref())?;
+    } else if options.join.iter().all(|address| *address == options.addresses.peer) {
+        return Err(StartError::NoCluster);
+    }
+    Ok(identity)
+}
+
 fn spawn_tasks(core: &Arc<SharedLog>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(admission::join(Arc::clone(core)));
@@ -194,6 +210,7 @@ fn spawn_tasks(core: &Arc<SharedLog>) -> JoinSet<()> {
     tasks.spawn(election::run(Arc::clone(core)));
     tasks.spawn(election::ping_raft(Arc::clone(core)));
     tasks.spawn(catch_up::run(Arc::clone(core)));
+    tasks.spawn(rebuilds::keep_member_file(Arc::clone(core)));
     tasks
 }
 

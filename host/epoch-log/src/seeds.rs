@@ -2,15 +2,13 @@
 
 use super::options::{Options, StartError};
 use super::wire::{Status, WireError, request_status};
-use mks_logic::cluster::State;
+use mks_logic::cluster::{State, WITNESS_WAIT_MS};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-/// How long a starting node waits for a response. TCP, TLS, the greeting and the call take a round trip each, and the
-/// longest supported link has 500 ms. A member that is silent delays each start by this time.
-const ANSWER_WAIT: Duration = Duration::from_secs(3);
+const ANSWER_WAIT: Duration = Duration::from_millis(WITNESS_WAIT_MS);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.

@@ -4,9 +4,12 @@ use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
 use super::shared::{STALLED_AFTER, SharedLog};
 use super::storage::{TypeConfig, Vote};
-use super::tasks::admission;
-use super::wire::{Envelope, Join, Kind, LogView, Process, Proposed, Release, ServeError, Status, probe_request};
+use super::tasks::{admission, rebuilds};
+use super::wire::{
+    Envelope, Join, Kind, LogView, Process, Proposed, RebuildCall, Release, ServeError, Status, probe_request,
+};
 use bytes::Bytes;
+use mks_logic::cluster::Duty;
 use mks_logic::model::id::NodeId;
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest, VoteResponse};
 use serde::Serialize;
@@ -66,6 +69,13 @@ impl SharedLog {
                 let process = Process { release: self.release(), others: self.discovered.all(&self.state.borrow()) };
                 Ok(encode_extended("control answer", &status, &process)?)
             }
+            Kind::Rebuild => match decode("control message", &body)? {
+                RebuildCall::IsRequested(node) => answer(&self.state.borrow().rebuilds.requested.contains(&node)),
+                RebuildCall::Permit(node) => {
+                    let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
+                    answer(&rebuilds::permit(self, node).await?)
+                }
+            },
             Kind::Fetch => {
                 let latest = self.machine.latest();
                 let is_member = latest.state.members.contains_key(&self.open_envelope::<NodeId>(&body)?);
@@ -89,6 +99,9 @@ impl SharedLog {
 
     async fn serve_vote(&self, request: VoteRequest<u64>) -> Result<Vec<u8>, ServeError> {
         self.check_raft_runs().await?;
+        if !self.voter_status().may(Duty::Elect) && request.last_log_id < self.owed {
+            return answer(&self.refusal_to_vote());
+        }
         let response = self.raft.vote(request).await.map_err(stopped)?;
         if response.vote_granted {
             self.leadership.hear(response.vote, self.stored_vote());
@@ -112,9 +125,11 @@ impl SharedLog {
             is_stalled: self.is_stalled(),
             applied: self.machine.latest().applied,
         };
-        let last_log_id = self.raft.data_metrics().borrow().last_log;
-        let refusal = VoteResponse { vote: self.stored_vote(), vote_granted: false, last_log_id };
-        Ok(encode_extended("control answer", &refusal, &Some(view))?)
+        Ok(encode_extended("control answer", &self.refusal_to_vote(), &Some(view))?)
+    }
+
+    fn refusal_to_vote(&self) -> VoteResponse<u64> {
+        VoteResponse { vote: self.stored_vote(), vote_granted: false, last_log_id: self.last_log().max(self.owed) }
     }
 
     /// Decodes a message from another member. Rejects it if it is from another cluster or for another node.

@@ -5,12 +5,13 @@ use super::codec::{CodecError, decode, decode_extended, encode};
 use super::identity::Identity;
 use super::interface::Fence;
 use super::leadership::Leadership;
+use super::member_file::MemberFile;
 use super::network::discovered::DiscoveredAddresses;
 use super::network::{LEARNER_HEARTBEAT, LastContact};
 use super::options::Options;
-use super::storage::{Machine, Membership, TypeConfig, Vote, blocking};
+use super::storage::{LogId, Machine, Membership, TypeConfig, Vote, blocking};
 use super::wire::{Envelope, Kind, PROBE_WAIT, Probed, Release, WireError, probe_request};
-use mks_logic::cluster::{BootIds, State};
+use mks_logic::cluster::{BootIds, NodeStatus, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
@@ -41,6 +42,9 @@ pub(super) struct SharedLog {
     /// The boot ids that the data directory has recorded, including the current one. A boot id is a random number that
     /// identifies one start of the node.
     pub(super) boot_ids: BootIds,
+    /// The last entry that this node may have acknowledged before it lost its log.
+    pub(super) owed: Option<LogId>,
+    pub(super) member_file: Option<Arc<MemberFile>>,
     /// This lock makes the leader handle one join request at a time.
     pub(super) admissions: tokio::sync::Mutex<()>,
     pub(super) discovered: Arc<DiscoveredAddresses>,
@@ -86,6 +90,15 @@ impl SharedLog {
             }
             first
         });
+    }
+
+    pub(super) fn last_log(&self) -> Option<LogId> {
+        self.raft.data_metrics().borrow().last_log
+    }
+
+    /// The status of this node as a voter.
+    pub(super) fn voter_status(&self) -> NodeStatus {
+        if self.last_log() < self.owed { NodeStatus::Unchecked } else { NodeStatus::Checked }
     }
 
     pub(super) fn is_leader(&self) -> bool {

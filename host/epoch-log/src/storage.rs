@@ -3,6 +3,7 @@
 //! Entries and votes are synced before they are acknowledged. The state machine usually is not: if a crash rolls it
 //! back, Raft applies the lost entries again.
 
+mod vote_file;
 mod log;
 mod machine;
 mod retrying;
@@ -11,9 +12,11 @@ pub use log::LogStore;
 pub use machine::Machine;
 pub(super) use machine::{AppliedState, stored_level};
 pub use retrying::RetryingStore;
+pub use vote_file::forget_vote;
+pub(super) use vote_file::{Acknowledged, VoteFile};
 
 use mks_logic::cluster::{Applied, Entry, Refusal};
-use mks_logic::port::{Store, StoreError};
+use mks_logic::port::{Durability, Store, StoreError};
 use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageError, StorageIOError};
 use std::io::Cursor;
 use std::sync::Arc;
@@ -33,6 +36,12 @@ pub(super) type Vote = openraft::Vote<u64>;
 pub(super) type Membership = openraft::StoredMembership<u64, openraft::BasicNode>;
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 type Failure = StorageError<u64>;
+
+/// Replaces Raft's whole storage by a snapshot of `applied`, and by `vote`.
+pub(super) fn replace_all(store: &dyn Store, applied: &AppliedState, vote: Vote) -> Result<(), StoreError> {
+    let batch = [log::replacement(applied.applied, vote)?, machine::replacement(applied)?].concat();
+    store.apply(batch, Durability::Sync)
+}
 
 /// Runs a store operation on the blocking pool, so that an fsync does not stall the runtime's few threads.
 pub(super) async fn blocking<T: Send + 'static>(

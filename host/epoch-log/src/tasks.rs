@@ -9,3 +9,4 @@ pub(super) mod election;
 pub(super) mod reconcile;
 pub(super) mod level;
 pub(super) mod catch_up;
+pub(super) mod rebuilds;

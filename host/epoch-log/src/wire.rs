@@ -4,7 +4,7 @@
 //! names its cluster and its recipient.
 
 use super::codec::{CodecError, decode, decode_extended};
-use super::storage::{LogId, TypeConfig, Vote};
+use super::storage::{Acknowledged, LogId, TypeConfig, Vote};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, Applied, BootIds, Entry, Refusal};
@@ -79,6 +79,8 @@ pub enum Kind {
     Status = 6,
     /// A member that hears no leader requests the recipient's cluster state.
     Fetch = 7,
+    /// A node that has lost its epoch log, or that the cluster refuses, asks about its rebuild.
+    Rebuild = 8,
 }
 
 impl TryFrom<u32> for Kind {
@@ -86,7 +88,7 @@ impl TryFrom<u32> for Kind {
 
     fn try_from(kind: u32) -> Result<Self, ServeError> {
         let all = [Self::Append, Self::Vote, Self::Snapshot, Self::Propose, Self::Join, Self::Status, Self::Fetch];
-        all.into_iter().find(|known| *known as u32 == kind).ok_or(ServeError::UnknownKind(kind))
+        all.into_iter().chain([Self::Rebuild]).find(|known| *known as u32 == kind).ok_or(ServeError::UnknownKind(kind))
     }
 }
 
@@ -107,6 +109,7 @@ pub fn try_read(kind: Kind, body: &[u8]) -> Result<(), ServeError> {
         Kind::Join => Ok(decode_extended::<Join, Release>("join", body).map(drop)?),
         Kind::Status => Ok(()),
         Kind::Fetch => read::<Fetch>(body),
+        Kind::Rebuild => read::<RebuildCall>(body),
     }
 }
 
@@ -190,6 +193,30 @@ pub(super) struct LogView {
 /// A request for the cluster state, with the id of the sender. The response is the encoded state, or `None` if the
 /// sender is no member in it.
 pub(super) type Fetch = Envelope<NodeId>;
+
+/// A call about the rebuild of the calling node. It has no envelope, because that node may not know its cluster.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum RebuildCall {
+    /// The response is whether an operator has asked for the rebuild.
+    IsRequested(NodeId),
+    /// The response is a [`Permit`].
+    Permit(NodeId),
+}
+
+/// Whether a node that has lost its epoch log may take part in Raft again.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Permit {
+    /// The encoded cluster state, and a bound on all that the node can have acknowledged.
+    Given {
+        state: Vec<u8>,
+        acknowledged: Acknowledged,
+    },
+    /// The recipient is no leader, or has no majority. `leader` is the address of the leader that it knows.
+    Later {
+        leader: Option<String>,
+    },
+    Refused(String),
+}
 
 /// A log entry that a node forwards to the leader. The recipient never forwards it further; the sender retries instead.
 pub(super) type Propose = Envelope<Entry>;

@@ -7,6 +7,7 @@ mod level;
 mod living;
 mod net;
 mod raft_storage;
+mod rebuilds;
 mod slow;
 mod spread;
 mod strangers;

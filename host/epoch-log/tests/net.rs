@@ -187,6 +187,8 @@ impl Cluster {
             wire: Arc::new(Link { net: Arc::clone(&self.net), from: address(node) }),
             marks: Arc::default(),
             accept_old_copy: false,
+            directory: None,
+            has_lost_log: false,
             addresses: Addresses { client: at(7001), peer: address(node), http: at(7003) },
             zone: String::new(),
             weight: 100,

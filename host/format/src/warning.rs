@@ -69,6 +69,9 @@ codes! {
     PluginDrift = "PLUGIN_DRIFT", Act, Node;
     KeyDisputed = "KEY_DISPUTED", Act, Node;
     DiskCorrupt = "DISK_CORRUPT", Critical, Node;
+    DataLost = "DATA_LOST", Critical, Cluster;
+    Rebuilding = "REBUILDING", Act, Cluster;
+    RebuildWaits = "REBUILD_WAITS", Act, Node;
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;
     ShadowEngine = "SHADOW_ENGINE", Act, Node;

@@ -24,8 +24,12 @@ pub struct Opened {
 pub struct Lifecycle {
     /// The node's store, once it has been opened.
     pub opened: OnceLock<Opened>,
-    /// The progress of a copy of the store to another engine, as text.
+    /// The progress of a copy of the store, to another engine or for a rebuild, as text.
     pub copying: ArcSwapOption<String>,
+    /// The damage after which this process has rebuilt its store.
+    pub rebuilt_after: ArcSwapOption<String>,
+    /// Why a rebuild that is due does not begin.
+    pub rebuild_held: ArcSwapOption<String>,
     /// The number of records read so far to compute the anti-entropy digests at startup.
     pub digested: AtomicU64,
     /// Whether the digests are loaded. The node then loads its plugins.
@@ -44,6 +48,7 @@ impl Lifecycle {
     /// Publishes the store that has just been opened, with its first statistics. Later calls have no effect.
     pub fn set_opened(&self, opened: Opened) {
         self.opened.get_or_init(|| {
+            self.copying.store(None);
             self.store_stats.set(opened.store.stats());
             opened
         });

@@ -13,7 +13,8 @@ use mks_os::priority;
 use mks_registry::Plugins;
 use mks_sandbox::{Builtins, PluginCounters, Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_settings::Config;
-use mks_store::{Engine, OpenError, SwapProgress};
+use mks_store::rebuild::Copied;
+use mks_store::{Adapters, Engine, OpenError, Options, SwapProgress};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -57,26 +58,31 @@ pub(super) fn sandbox(
     Ok((sandbox, plugins))
 }
 
-/// Loads the storage adapters and opens the engine that they select, on a blocking thread. If the engine or the adapter
-/// chain has changed, the store is copied first. Returns `None` if the node is stopped meanwhile.
-pub(super) async fn open(
-    config: &Config,
-    sandbox: &Arc<Sandbox>,
-    metrics: &Metrics,
-    lifecycle: Arc<Lifecycle>,
-    stopped: watch::Receiver<bool>,
-) -> anyhow::Result<Option<Opened>> {
+/// Loads the storage adapters, and derives the options of the engine that they select.
+pub(super) async fn choose(config: &Config, sandbox: &Arc<Sandbox>) -> anyhow::Result<Chosen> {
     // Compile the adapters on a blocking thread, because the client ports must keep responding.
     let settings = config.clone();
     let sandbox = Arc::clone(sandbox);
     let chosen = spawn_blocking(move || adapters::choose(&settings, &sandbox));
-    let chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
-    let Chosen { mut options, adapters, values, name } = chosen;
+    let mut chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
+    let options = &mut chosen.options;
     options.reclaim_bytes_per_second = config.storage.reclaim_bytes_per_second;
     options.memtable_bytes = staggered_memtable_bytes(options.memtable_bytes, config.node.id);
     if let Some(shadow) = &mut options.shadow {
         shadow.engine.memtable_bytes = staggered_memtable_bytes(shadow.engine.memtable_bytes, config.node.id);
     }
+    Ok(chosen)
+}
+
+/// Opens the store on a blocking thread. It is copied first if it is to be rebuilt, or if the engine or the adapter
+/// chain has changed. Returns `None` if the node is stopped meanwhile.
+pub(super) async fn open(
+    Chosen { options, adapters, values, name }: Chosen,
+    metrics: &Metrics,
+    lifecycle: Arc<Lifecycle>,
+    stopped: watch::Receiver<bool>,
+) -> anyhow::Result<Option<Opened>> {
+    let is_stopped = stopped.clone();
     let engine = options.engine;
     let directory = options.directory.clone();
     // Open the engine at low priority, so that its compaction threads inherit it. There are two exceptions:
@@ -84,12 +90,15 @@ pub(super) async fn open(
     // - A comparison with a shadow engine, because low priority would distort the timings.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
-        let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));
+        let open = || {
+            rebuild(&options, &adapters, &lifecycle, &stopped)?;
+            mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped))
+        };
         if compacts { priority::run_low(open) } else { open() }
     };
     let opened = spawn_blocking(open);
     let store = match opened.await.context("the thread that opens the store panicked")? {
-        Err(stop @ OpenError::SwapStopped { .. }) => {
+        Err(stop @ (OpenError::SwapStopped { .. } | OpenError::Io { .. })) if *is_stopped.borrow() => {
             tracing::info!("{stop}");
             return Ok(None);
         }
@@ -103,6 +112,30 @@ pub(super) async fn open(
         metrics.register(Box::new(move || values.iter().flat_map(|adapter| value_samples(adapter)).collect()));
     }
     Ok(Some(Opened { store, adapter: name }))
+}
+
+/// Copies what is readable into a new store, if the store has that order.
+fn rebuild(
+    options: &Options,
+    adapters: &Adapters,
+    lifecycle: &Lifecycle,
+    stopped: &watch::Receiver<bool>,
+) -> Result<(), OpenError> {
+    let mut logged = Instant::now();
+    let copied = mks_store::rebuild::copy(options, adapters, &mut |entries| {
+        let text = format!("this node rebuilds its store, and has copied {entries} readable entries so far");
+        if logged.elapsed() > PROGRESS_INTERVAL {
+            logged = Instant::now();
+            tracing::info!("{text}");
+        }
+        lifecycle.copying.store(Some(Arc::new(text)));
+        !*stopped.borrow()
+    })?;
+    if let Some(Copied { order, entries, .. }) = copied {
+        tracing::info!(entries, "the readable entries are in a new store, and the old store is set aside");
+        lifecycle.rebuilt_after.store((!order.is_requested).then(|| Arc::new(order.reason)));
+    }
+    Ok(())
 }
 
 /// Lets the engine change to its latest format, as soon as no node can go back to an earlier release.

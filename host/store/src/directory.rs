@@ -5,11 +5,14 @@
 //! ├── lock        locked while the store is open; contains the process id
 //! ├── building/   a store that is being created or deleted; removed at the next start
 //! ├── replaced/   the previous store after a migration, until the new store has opened: see `swap`
+//! ├── salvaged/   a complete copy of what a damaged store still had, until it becomes `live`: see `rebuild`
+//! ├── damaged-N/  a store that a rebuild has set aside at the Unix time N
 //! ├── live/       the current store; renamed from `building` after all its files are synced
 //! │   ├── marker      format, engine and adapters (plugins that encode values); `marker.copy` repeats it
 //! │   ├── floor       how far the store was synced, to detect lost writes: see `beacons`
 //! │   ├── kept/       the engine's files from before a start that has failed: see `recovery`
 //! │   ├── cut         the bytes that a start has last removed from the end of fjall's journal
+//! │   ├── rebuild     the order to rebuild this store at the next start, and its reason
 //! │   └── engine/     the engine's own files
 //! └── shadow/     a copy of the store on a second engine, with the same layout: see `shadow`
 //! ```
@@ -31,6 +34,7 @@ use mks_logic::port::StoreError;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Returns the bytes that a store must leave free on disk: `reserve_bytes`, or more if fjall's compactions need more.
 pub(crate) fn reserve(options: &Options) -> u64 {
@@ -40,9 +44,11 @@ pub(crate) fn reserve(options: &Options) -> u64 {
     }
 }
 
-fn start(options: &Options, directory: &Path, mode: OpenMode) -> Result<Box<dyn Native>, StoreError> {
+pub(crate) fn start_engine(options: &Options, directory: &Path, mode: OpenMode) -> Result<Box<dyn Native>, StoreError> {
     match options.engine {
         Engine::Fjall => Ok(Box::new(Fjall::open(options, directory, mode)?)),
+        #[cfg(feature = "rocksdb")]
+        Engine::RocksDb if mode == OpenMode::Damaged => Ok(Box::new(Rocks::open_damaged(options, directory)?)),
         #[cfg(feature = "rocksdb")]
         Engine::RocksDb => Ok(Box::new(Rocks::open(options, directory, mode)?)),
         Engine::Component(name) => {
@@ -75,6 +81,10 @@ impl StoreDirectory<'_> {
 
     pub(crate) fn replaced(&self) -> PathBuf {
         self.directory.join("replaced")
+    }
+
+    pub(crate) fn salvaged(&self) -> PathBuf {
+        self.directory.join("salvaged")
     }
 
     pub(crate) fn lock(&self) -> Result<DirectoryLock, OpenError> {
@@ -125,7 +135,7 @@ impl StoreDirectory<'_> {
             recovery::write_cached_pages(&engine_path, synced_at).map_err(|e| self.io(&e))?;
         }
         let kept = KeptFiles::link(&engine_path, &store_path.join("kept"));
-        let engine = start(&marker.override_options(options), &engine_path, OpenMode::Existing)
+        let engine = start_engine(&marker.override_options(options), &engine_path, OpenMode::Existing)
             .map_err(|e| self.store_error(e))?;
         beacons.check(&*engine).map_err(|e| self.store_error(e))?;
         kept.release();
@@ -133,14 +143,14 @@ impl StoreDirectory<'_> {
         Ok((engine, beacons))
     }
 
-    /// Creates a store in `building/`, lets `fill` write to it, and syncs all its files.
+    /// Creates a store in `building/`, lets `fill` write to its engine and close it, and syncs all its files.
     ///
     /// An engine that is killed while it creates its files may be unable to open them. Leftovers in `building/` are
     /// simply deleted, so that case never affects `live/`.
     pub(crate) fn build<T>(
         &self,
         asked: OpenRequest<'_>,
-        fill: impl FnOnce(&dyn Native) -> Result<T, OpenError>,
+        fill: impl FnOnce(Arc<dyn Native>) -> Result<T, OpenError>,
     ) -> Result<T, OpenError> {
         let building = self.building();
         let fresh = || -> io::Result<()> {
@@ -152,9 +162,8 @@ impl StoreDirectory<'_> {
         fresh().map_err(|e| self.io(&e))?;
         StoreMarker::new(asked.stack(), asked.options.memtable()).write(&building).map_err(|e| self.io(&e))?;
         let engine =
-            start(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;
-        let filled = fill(&*engine)?;
-        drop(engine);
+            start_engine(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;
+        let filled = fill(engine.into())?;
         files::sync_tree(&building).map_err(|e| self.io(&e))?;
         Ok(filled)
     }

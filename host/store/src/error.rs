@@ -69,6 +69,16 @@ pub enum OpenError {
         /// Free space on the disk, bytes.
         free: u64,
     },
+    /// The disk has too little free space for a new store beside the damaged one.
+    #[error("a rebuild copies what is readable in {}, so it needs {needed} bytes, and {free} bytes are free",
+        directory.display())]
+    NoSpaceToRebuild {
+        directory: PathBuf,
+        /// The size of the damaged store and the reserve, bytes.
+        needed: u64,
+        /// Free space on the disk, bytes.
+        free: u64,
+    },
     /// An engine that keeps its keys in memory can't open the store, or can't take a copy of it.
     #[error("the storage engine has too little memory for the keys in {}: {why}. The data is unchanged. Raise \
         node.memory_bytes_max or the limit of the container", directory.display())]
@@ -92,8 +102,7 @@ pub enum OpenError {
         found: u32,
     },
     /// Files are missing, truncated or corrupt.
-    #[error("{} is damaged: {why}. Replace this node with a new one: it gets the data from the other owners",
-        directory.display())]
+    #[error("{} is damaged: {why}", directory.display())]
     Corrupt { directory: PathBuf, why: String },
     /// The directory contains no shadow store (a copy of the data on a second engine).
     #[error("{} has no shadow engine. Name one in storage.shadow, start the node, and stop it when `mks status` says \

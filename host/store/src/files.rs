@@ -22,16 +22,21 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Syncs `directory` and, recursively, all files and directories in it.
-pub(crate) fn sync_tree(directory: &Path) -> io::Result<()> {
+/// Calls `visit` for each entry below `directory`, and for a directory before its entries.
+pub(crate) fn walk(directory: &Path, visit: &mut dyn FnMut(&fs::DirEntry) -> io::Result<()>) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
+        visit(&entry)?;
         if entry.file_type()?.is_dir() {
-            sync_tree(&entry.path())?;
-        } else {
-            File::open(entry.path())?.sync_all()?;
+            walk(&entry.path(), visit)?;
         }
     }
+    Ok(())
+}
+
+/// Syncs `directory` and, recursively, all files and directories in it.
+pub(crate) fn sync_tree(directory: &Path) -> io::Result<()> {
+    walk(directory, &mut |entry| File::open(entry.path())?.sync_all())?;
     sync_directory(directory)
 }
 

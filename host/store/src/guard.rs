@@ -17,6 +17,7 @@ use mks_logic::port::{
     Batch, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, Store, StoreError, StoreStats, Table, Visit,
 };
 use std::io;
+use std::ops::ControlFlow::{Break, Continue};
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -117,6 +118,21 @@ impl Store for GuardedStore {
         self.writer.engine.upgrade_format()
     }
 
+    fn find_damage(&self, goes_on: &dyn Fn() -> bool) -> Option<String> {
+        let Writer { engine, health, .. } = &*self.writer;
+        if self.stats().damage.is_none()
+            && !health.is_read_only()
+            && let Some(failure) = engine.background_failure()
+        {
+            let mut visit = |_: &[u8], _: &[u8]| if goes_on() { Continue(()) } else { Break(()) };
+            drop(health.observe(match failure {
+                StoreError::Corrupt(_) => Err(failure),
+                _ => Table::ALL.into_iter().try_for_each(|table| engine.scan(table, &[], None, &mut visit)),
+            }));
+        }
+        self.stats().damage
+    }
+
     fn stats(&self) -> StoreStats {
         let reclaim = self.reclaimer.stats();
         let disk_bytes = self.writer.disk.as_ref().map_or(0, |disk| disk.size.bytes(reclaim.compactions));
@@ -127,7 +143,10 @@ impl Store for GuardedStore {
             free: self.writer.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.space.level()),
             disk: self.writer.disk.as_ref().and_then(|disk| disk.space.disk_space()),
             memory: self.writer.engine.memory(),
-            damage: self.writer.health.damage(),
+            damage: self.writer.health.damage().or_else(|| match &reclaim.failure {
+                Some(StoreError::Corrupt(why)) => Some(why.clone()),
+                _ => None,
+            }),
             batches: self.writer.written.load(Ordering::Relaxed),
             fsyncs: self.writer.fsyncs.load(Ordering::Relaxed),
             stall_us: self.writer.stall_us.load(Ordering::Relaxed),

@@ -14,6 +14,8 @@
 //! [`Adapters`] can transform values between the caller and the guard. A shadow engine ([`ShadowOptions`]) can receive
 //! a copy of every batch, and is compared with the primary engine.
 //!
+//! [`rebuild`] replaces a damaged store by a copy of what is readable.
+//!
 //! Limits for callers:
 //! - A damaged value in a blob file is no error: it reads as a value that begins with [`mks_logic::port::UNREADABLE`].
 //! - A key has 1 to [`KEY_BYTES_MAX`] bytes and sorts before [`KEYS_END`]. A value has up to [`VALUE_BYTES_MAX`] bytes.
@@ -35,6 +37,7 @@ mod directory;
 mod migration;
 mod shadow;
 mod guard;
+pub mod rebuild;
 mod open;
 
 #[cfg(feature = "conformance")]

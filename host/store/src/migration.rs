@@ -116,7 +116,7 @@ pub(crate) fn remove_old_stores(home: &StoreDirectory<'_>) -> Result<(), OpenErr
     Ok(())
 }
 
-fn remove_building(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
+pub(crate) fn remove_building(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
     let building = home.building();
     if !home.exists(&building)? {
         return Ok(());
@@ -138,14 +138,6 @@ pub(crate) fn migrate(
     let found = marker.stack.clone();
     let to = asked.stack();
     let options = asked.options;
-    if let Engine::Component(_) = found.engine
-        && !options.has(found.engine)
-    {
-        return Err(missing_engine(home.directory, found.engine));
-    }
-    if !options.has(found.engine) {
-        return Err(OpenError::WrongEngine { directory: home.directory.to_owned(), found, asked: to });
-    }
     let chain = chain_of(home, &found, asked)?;
     // Delete the copy of the store that an earlier migration attempt may have left, to free its space.
     remove_building(home)?;
@@ -179,8 +171,23 @@ pub(crate) fn migrate(
     Ok(Migrated { from: found, to, tables, bytes_before: needed, bytes_after })
 }
 
-/// Selects the adapters that can decode the existing store, from the configured and the previous adapters.
-fn chain_of(home: &StoreDirectory<'_>, found: &Stack, asked: OpenRequest<'_>) -> Result<AdapterChain, OpenError> {
+/// Selects the adapters that can decode the existing store, from the configured and the previous adapters. Fails if one
+/// of them or the store's engine is not available.
+pub(crate) fn chain_of(
+    home: &StoreDirectory<'_>,
+    found: &Stack,
+    asked: OpenRequest<'_>,
+) -> Result<AdapterChain, OpenError> {
+    if !asked.options.has(found.engine) {
+        return Err(match found.engine {
+            Engine::Component(_) => missing_engine(home.directory, found.engine),
+            _ => OpenError::WrongEngine {
+                directory: home.directory.to_owned(),
+                found: found.clone(),
+                asked: asked.stack(),
+            },
+        });
+    }
     let known = || asked.adapters.chain.iter().chain(&asked.adapters.earlier);
     let reader = |form: &String| {
         known().find(|adapter| adapter.form() == form).cloned().ok_or_else(|| OpenError::NoReader {
@@ -219,7 +226,7 @@ fn build_copy(
     reporter: &mut ProgressReporter<'_>,
 ) -> Result<(Vec<TableDigest>, u64), OpenError> {
     let copied = home.build(asked, |engine| {
-        let new = MigrationSide { engine, chain: asked.chain() };
+        let new = MigrationSide { engine: &*engine, chain: asked.chain() };
         copy(home, old, &new, space, reporter)
     })?;
     let building = home.building();

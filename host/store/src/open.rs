@@ -11,6 +11,7 @@ use crate::files::{self, DirectorySize};
 use crate::guard::{DiskState, GuardedStore};
 use crate::migration::{self, Migrated, SwapProgress};
 use crate::options::{Engine, Options};
+use crate::rebuild;
 use crate::shadow;
 use crate::space::SpaceMonitor;
 use mks_logic::port::Store;
@@ -111,6 +112,7 @@ fn open_engine(
     asked: OpenRequest<'_>,
     on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<OpenedEngine, OpenError> {
+    rebuild::resume(home)?;
     migration::resume(home, &asked.stack())?;
     let live = home.live();
     if !home.exists(&live)? {
@@ -142,7 +144,7 @@ pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
     let home = StoreDirectory { directory };
     // A crash during a migration can leave no `live/`. Then read the old store in `replaced/`, which is certain to be
     // complete.
-    for store in [home.live(), home.replaced()] {
+    for store in [home.salvaged(), home.live(), home.replaced()] {
         if home.exists(&store)? {
             return home.marker(&store).map(|marker| Some(marker.stack));
         }

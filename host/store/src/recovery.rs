@@ -1,5 +1,6 @@
 //! Protects the files of any engine from that engine's own recovery.
 
+use crate::files::walk;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
@@ -13,18 +14,6 @@ const RECENT: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 256 << 10;
 /// Direct I/O needs aligned buffers and offsets.
 const ALIGNMENT_BYTES: usize = 4 << 10;
-
-/// Calls `visit` for each entry below `directory`, and for a directory before its entries.
-fn walk(directory: &Path, visit: &mut dyn FnMut(&fs::DirEntry) -> io::Result<()>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        visit(&entry)?;
-        if entry.file_type()?.is_dir() {
-            walk(&entry.path(), visit)?;
-        }
-    }
-    Ok(())
-}
 
 /// Makes the disk hold what recovery will read from the recent files of `engine`. `synced_at` is the time of the
 /// store's last fsync.
@@ -82,6 +71,18 @@ fn write_differing_chunks(path: &Path, disk: Option<&File>) -> io::Result<()> {
     file.sync_data()
 }
 
+/// Makes a hard link in `to` for each file below `from` whose name is still free there.
+pub(crate) fn link_missing(from: &Path, to: &Path) -> io::Result<()> {
+    walk(from, &mut |entry| {
+        let path = entry.path();
+        let target = to.join(path.strip_prefix(from).map_err(io::Error::other)?);
+        match if entry.file_type()?.is_dir() { fs::create_dir(target) } else { fs::hard_link(path, target) } {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            linked => linked,
+        }
+    })
+}
+
 /// Hard links to an engine's files, which last until the store has passed its checks.
 ///
 /// An engine that misreads its list of files deletes intact ones as garbage. They may hold the last copy of a record.
@@ -91,12 +92,7 @@ pub(crate) struct KeptFiles(PathBuf);
 impl KeptFiles {
     /// Links the files of `engine` into `kept`. The links of an earlier failed start stay as they are.
     pub(crate) fn link(engine: &Path, kept: &Path) -> Self {
-        let mut link = |entry: &fs::DirEntry| {
-            let path = entry.path();
-            let target = kept.join(path.strip_prefix(engine).map_err(io::Error::other)?);
-            if entry.file_type()?.is_dir() { fs::create_dir(target) } else { fs::hard_link(path, target) }
-        };
-        match fs::create_dir(kept).and_then(|()| walk(engine, &mut link)) {
+        match fs::create_dir(kept).and_then(|()| link_missing(engine, kept)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                 tracing::warn!(%error, "the engine recovers without links that keep the files which it deletes");
             }

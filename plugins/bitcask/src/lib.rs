@@ -22,7 +22,7 @@ use log::{Log, SEGMENT_BYTES_MAX};
 use maintenance::Maintenance;
 use memory::Limits;
 use mks_guest_sdk::adapter::OptionDoc;
-use mks_guest_sdk::engine::{Batch, Failure, Figures, Opening, Page, Range, StorageEngine};
+use mks_guest_sdk::engine::{Batch, DAMAGED_FILE, Failure, Figures, Opening, Page, Range, StorageEngine};
 use mks_guest_sdk::engine::{IndexedEngine, Location, Locations, MemoryUse};
 use store::Store;
 use views::Views;
@@ -85,6 +85,9 @@ impl StorageEngine for Bitcask {
         let limits = Limits::new(config.memory_budget(), config.size("index", 64 << 10..=4 << 30)?);
         let (log, index, checkpoint) = if is_new {
             (Log::create(files, segment_option)?, Index::new(tables), None)
+        } else if files.length(DAMAGED_FILE).is_ok() {
+            let (log, index) = open::remains(&files, tables, &limits)?;
+            (log, index, None)
         } else {
             open::open(&files, tables, &limits, segment_option)?
         };

@@ -41,6 +41,18 @@ pub(crate) fn open(
     Ok((recovery.finish(segments, segment_option)?, index, checkpoint))
 }
 
+/// Returns what is left of a damaged log, and its index.
+pub(crate) fn remains(files: &Rc<dyn Files>, tables: u8, limits: &Limits) -> Result<(Log, Index), Failure> {
+    let mut index = Index::new(tables);
+    let log = Log::remains(files, &mut |change, pointer| {
+        if target(change).0 < tables {
+            index.apply(change, pointer, |_, _| {});
+        }
+        Limits::check_fits(&index, limits.replay)
+    })?;
+    Ok((log, index))
+}
+
 fn from_checkpoint(
     files: &dyn Files,
     recovery: &mut Recovery,

@@ -42,13 +42,13 @@ fn view_request(key: Key) -> ViewRequest {
 }
 
 /// A client of three nodes that begins with node `first`, and retries on the others.
-fn failover_client(cluster: &Cluster, first: u64) -> Client {
+pub(crate) fn failover_client(cluster: &Cluster, first: u64) -> Client {
     Client::new((0..3).map(|next| cluster.node(1 + (first + next - 1) % 3).client_address().to_string())).unwrap()
 }
 
 /// Starts two clients for each of three nodes: one knows only that node, and one fails over. One more routes by the
 /// ring.
-async fn start_workload(cluster: &Cluster) -> Workload {
+pub(crate) async fn start_workload(cluster: &Cluster) -> Workload {
     create_keyspace(cluster, None).await;
     let mut workload = Workload::new(KEYSPACE);
     for id in 1..=3 {
@@ -60,7 +60,7 @@ async fn start_workload(cluster: &Cluster) -> Workload {
     workload
 }
 
-async fn assert_linearizable(cluster: Cluster, workload: Workload) {
+pub(crate) async fn assert_linearizable(cluster: &Cluster, workload: Workload) {
     workload.run_for(CALM_TIME).await;
     let history = workload.stop(&cluster.node(1).client()).await;
     history.assert_linearizable();
@@ -87,7 +87,7 @@ async fn keys_are_linearizable_while_nodes_are_killed_and_paused() {
     cluster.nodes().for_each(Node::kill);
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
-    assert_linearizable(cluster, workload).await;
+    assert_linearizable(&cluster, workload).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -110,7 +110,7 @@ async fn keys_are_linearizable_while_links_are_cut() {
         cluster.hosts().heal();
         workload.run_for(CALM_TIME).await;
     }
-    assert_linearizable(cluster, workload).await;
+    assert_linearizable(&cluster, workload).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,7 +126,7 @@ async fn keys_are_linearizable_while_three_nodes_become_five_and_three_again() {
     cluster.node_mut(2).wait_ready();
     cluster.wait_back(2).await;
     scale(&mut cluster, 3).await;
-    assert_linearizable(cluster, workload).await;
+    assert_linearizable(&cluster, workload).await;
 }
 
 /// Sends an operation, and repeats it with the same request id until its outcome is known.

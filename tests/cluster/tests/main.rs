@@ -63,6 +63,7 @@ mod purging;
 mod queries;
 mod query_costs;
 mod quorums;
+mod rebuilds;
 mod regions;
 mod released;
 mod resolvers;

@@ -114,6 +114,8 @@ faults! {
     RegionLost, "region-lost";
     /// An operator lets the deletes of the workload's keyspace erase. Until then, its resolver decides about them.
     Erase, "erase";
+    /// A store loses some records, or everything, or goes back in time. Its node rebuilds it.
+    Damage, "damage";
 }
 
 /// A way in which a node is slow, and not dead.
@@ -149,7 +151,7 @@ pub struct IllNode {
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 20] = [
+    pub(crate) const LATER: [Self; 21] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -170,6 +172,7 @@ impl Fault {
         Self::Regions,
         Self::RegionLost,
         Self::Erase,
+        Self::Damage,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

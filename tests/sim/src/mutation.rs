@@ -323,4 +323,12 @@ mutations! {
     PackOneRegion, "pack-one-region";
     /// Injected bug: no comparison makes up for a hint whose owner in another region has lost the partition.
     FarHintDropped, "far-hint-dropped";
+    /// Injected bug: a rebuilt node answers reads before it has fetched what it lacks.
+    RebuiltReadsEarly, "rebuilt-reads-early";
+    /// Injected bug: a rebuilt node votes in Paxos rounds before it has fetched what it lacks.
+    RebuiltVotesEarly, "rebuilt-votes-early";
+    /// Injected bug: a rebuilt node keeps the outdated records that tombstone GC has purged on the other owners.
+    SalvageUnsifted, "salvage-unsifted";
+    /// Injected bug: a starting process gives up on a witness behind a long link.
+    SlowWitnessSkipped, "slow-witness-skipped";
 }

@@ -10,6 +10,7 @@ mod illness;
 mod inspectors;
 mod regions;
 mod erasure;
+mod damage;
 mod directed;
 
 pub use directed::{Scenario, Script};
@@ -178,6 +179,11 @@ impl Plan {
     #[must_use]
     pub fn loses_power(&self) -> bool {
         self.faults.has(Fault::PowerCut) || self.faults.has(Fault::Blackout)
+    }
+
+    /// Whether disks may lose durable data in this run.
+    pub(crate) fn corrupts_disks(&self) -> bool {
+        self.faults.has(Fault::BitFlip) || self.faults.has(Fault::Damage)
     }
 
     /// The number of machines, including spares.

@@ -90,7 +90,8 @@ fn liveness(world: &mut World) {
     let restores = |sim: &SimState| {
         sim.present().filter_map(|machine| machine.node.as_ref()).any(|node| node.scrub_stats().waiting > 0)
     };
-    let waits = |sim: &SimState| (moves && sim.check_stable().is_err()) || restores(sim);
+    let fetches = moves || world.sim.plan.faults.has(Fault::Damage);
+    let waits = |sim: &SimState| (fetches && sim.check_stable().is_err()) || restores(sim);
     let until = world.sim.now_us + MOVES_MS_MAX * MS;
     while waits(&world.sim) && world.violation.is_none() && world.sim.now_us < until {
         world.advance(200 * MS);

@@ -56,6 +56,8 @@ pub struct SimState {
     pub watchers_behind: usize,
     /// Whether a member has been declared dead in this run. The data on that member's disk counts as lost.
     pub node_lost: bool,
+    /// Whether two machines have rebuilt their stores at the same time.
+    pub has_damaged_two: bool,
     /// After a region was lost: the other regions that had the keyspaces then.
     pub survivors: Option<Vec<RegionId>>,
     /// Whether each region must have all acknowledged writes by now.
@@ -155,6 +157,9 @@ impl SimState {
         }
         if let Some((node, member)) = state.members.iter().find(|(_, member)| member.state == MemberState::Leaving) {
             return Err(format!("{node} is still {}", member.state.name()));
+        }
+        if let Some(machine) = self.present().find(|machine| machine.is_rebuilding(state)) {
+            return Err(format!("{} still rebuilds: {:?}", machine.id, machine.node.as_ref().map(Node::moves)));
         }
         if let Some(region) = state.regions.list.iter().find(|region| region.is_leaving) {
             return Err(format!("{region:?} is still there"));

@@ -28,6 +28,8 @@ const TOUCHES_DIVISOR: u64 = 12;
 const INSPECTORS_DIVISOR: u64 = 5;
 /// The number of runs with erasing deletes is that of the other runs, divided by this number.
 const ERASURE_DIVISOR: u64 = 5;
+/// The number of runs with damaged stores is that of the other runs, divided by this number.
+const DAMAGE_DIVISOR: u64 = 8;
 /// Runs with regions have twice as many nodes, and take four times as long.
 const REGIONS_DIVISOR: u64 = 10;
 const REGION_CUTS_DIVISOR: u64 = 50;
@@ -123,6 +125,11 @@ fn fixed_seeds_with_erasing_deletes_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_damaged_stores_hold() {
+    all_hold(Plan::damaged, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / DAMAGE_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_validators_and_filters_hold() {
     let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
     let total = all_hold(Plan::inspected, 0, seeds);
@@ -195,6 +202,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
     all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);
+    all_hold(Plan::damaged, from, count / DAMAGE_DIVISOR);
     all_hold(Plan::regional, from, count / REGIONS_DIVISOR);
     all_hold(Plan::cut_regions, from, count / REGION_CUTS_DIVISOR);
 }

@@ -1,4 +1,4 @@
-//! Reports the ring change that is in progress, and the partitions that this node is moving.
+//! Reports the ring change and the rebuilds that are in progress, and the partitions that this node is moving.
 
 use super::AdminService;
 use mks::service::status;
@@ -26,6 +26,7 @@ impl AdminService {
             leaving: leaving.map(|(node, _)| node.0).collect(),
             waits: status::waits(&self.handle, &state).into_iter().map(|wait| wait.text).collect(),
             keyspaces: state.pending_copies().map(|(keyspace, _)| keyspace.name.clone()).collect(),
+            rebuilds: super::rebuilds::progress(&state),
         }
     }
 }

@@ -45,8 +45,9 @@ pub(crate) struct MovesArgs {
 pub(crate) async fn moves(client: &Client, args: &MovesArgs, output: &Output) -> Result<(), Failure> {
     if args.wait {
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
-        let MovesResponse { epoch, asked, leaving, keyspaces, .. } = client.admin(Retry::Read, ask).await?;
-        wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces, region: None }, output).await?;
+        let MovesResponse { epoch, asked, leaving, keyspaces, rebuilds, .. } = client.admin(Retry::Read, ask).await?;
+        let rebuilt = rebuilds.iter().map(|rebuild| rebuild.node).collect();
+        wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces, rebuilt, region: None }, output).await?;
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all moves have ended".to_owned());
     }
     let mut before = snapshot(client).await?;
@@ -121,7 +122,7 @@ impl MovesSnapshot {
     fn is_over(&self) -> bool {
         let MovesResponse { asked, settled, change, leaving, keyspaces, .. } = &self.latest;
         let done = settled >= asked && change.is_none() && leaving.is_empty() && keyspaces.is_empty();
-        done && self.moves.iter().all(|(_, one)| one.state == KEPT)
+        done && self.latest.rebuilds.is_empty() && self.moves.iter().all(|(_, one)| one.state == KEPT)
     }
 
     /// For each node, the number of partitions that it still stores but no longer owns.
@@ -158,6 +159,9 @@ impl MovesSnapshot {
         json!({
             "epoch": epoch, "asked": asked, "settled": settled, "leaving": leaving, "waits": waits,
             "keyspaces": keyspaces,
+            "rebuilds": self.latest.rebuilds.iter().map(|one| json!({
+                "node": one.node, "state": one.state, "partitions": one.partitions, "left": one.left,
+            })).collect::<Vec<_>>(),
             "over": self.is_over(),
             "change": change.as_ref().map(|change| json!({
                 "id": change.id, "began": change.began, "partitions": change.partitions, "left": change.left,
@@ -255,6 +259,8 @@ pub(crate) struct AwaitedChanges {
     pub(super) leaving: Vec<u64>,
     /// Keyspaces that must have their new number of copies.
     pub(super) keyspaces: Vec<String>,
+    /// Nodes whose rebuild must have ended.
+    pub(super) rebuilt: Vec<u64>,
     /// A region that must be gone. Its removal takes several changes.
     pub(super) region: Option<String>,
 }
@@ -303,6 +309,9 @@ async fn wait(client: &Client, until: &AwaitedChanges, output: &Output) -> Resul
         if let Some(change) = &now.change {
             bar.set_length(change.partitions.into());
             bar.set_position((change.partitions - change.left).into());
+        } else if let Some(rebuild) = now.rebuilds.first() {
+            bar.set_length(rebuild.partitions.into());
+            bar.set_position((rebuild.partitions - rebuild.left).into());
         }
         let step = now.change.as_ref().map(|change| (change.id, change.left, change.closing));
         if last.1 != Some(step) {
@@ -325,7 +334,8 @@ impl AwaitedChanges {
     fn is_fulfilled(&self, now: &MovesResponse) -> bool {
         let left = !now.leaving.iter().any(|node| self.leaving.contains(node));
         let made = !now.keyspaces.iter().any(|name| self.keyspaces.contains(name));
-        now.epoch >= self.epoch && now.settled >= self.asked && now.change.is_none() && left && made
+        let is_whole = !now.rebuilds.iter().any(|rebuild| self.rebuilt.contains(&rebuild.node));
+        now.epoch >= self.epoch && now.settled >= self.asked && now.change.is_none() && left && made && is_whole
     }
 }
 

@@ -1,6 +1,7 @@
 //! `mks node`: lists the members, and changes the membership.
 
 use super::moves::{self, AwaitedChanges};
+use super::rebuild::{RebuildArgs, rebuild};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
@@ -54,6 +55,11 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         how: ChangeArgs,
     },
+    /// Make a node copy what is readable into a new store, and fetch the rest from the other owners
+    ///
+    /// A node does this by itself when it finds damage. Use the command if the node has a new or an outdated disk, or
+    /// waits for a person. A running node restarts for it; start any other node after the command.
+    Rebuild(RebuildArgs),
     /// Change a node's share of the data
     Weight {
         /// Number of the node
@@ -116,10 +122,10 @@ impl PlanArgs {
 }
 
 impl NodeCommand {
-    /// The membership changes that the command requests, or `None` for [`NodeCommand::List`].
+    /// The membership changes that the command requests, if it requests any.
     fn requested_changes(&self) -> Option<(Vec<Asked>, ChangeArgs)> {
         Some(match self {
-            Self::List => return None,
+            Self::List | Self::Rebuild(_) => return None,
             Self::Accept { nodes, how } => {
                 (nodes.iter().map(|&node| Asked::Accept(AcceptNode { node })).collect(), *how)
             }
@@ -142,6 +148,9 @@ impl NodeCommand {
 }
 
 pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output) -> Result<(), Failure> {
+    if let NodeCommand::Rebuild(args) = command {
+        return rebuild(client, args, output).await;
+    }
     let Some((wishes, ChangeArgs { asked, force })) = command.requested_changes() else {
         return list(client, output).await;
     };

@@ -1,7 +1,7 @@
 //! `mks storage`: its subcommands, and those among them that work on a stopped node's data.
 //!
 //! `migrate` copies the data to another engine or adapter chain. `verify` compares the store with its shadow on a
-//! second engine, and `promote` then replaces the store with the shadow.
+//! second engine, and `promote` then replaces the store with the shadow. `rebuild` salvages a damaged store.
 //!
 //! A node also migrates by itself when its configuration names another chain. The command lets operators see the result
 //! before the node starts.
@@ -12,6 +12,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar};
 use mks_builtin::BUILTINS;
+use mks_logic::cluster::RebuildScope;
 use mks_sandbox::{Sandbox, SandboxOptions};
 use mks_server::adapters::{self, Chosen};
 use mks_settings::{Config, Flag, Sources};
@@ -46,6 +47,11 @@ pub(crate) enum OfflineCommand {
     /// Afterwards, set storage.adapter of the node to the engine of the shadow. The old store is kept until the node
     /// has started: to go back to it, start the node with the old engine in storage.adapter.
     Promote(DataDirArgs),
+    /// Copy what is readable of a stopped node's damaged store into a new one, and set the old store aside
+    ///
+    /// Then start the node. It fetches the rest from the other owners, if there are any. Use it for a single node, or if
+    /// `mks node rebuild` finds no leader.
+    Rebuild(DataDirArgs),
 }
 
 /// The options that locate a stopped node's data.
@@ -81,6 +87,7 @@ pub(crate) fn run_offline(command: &OfflineCommand, output: &Output) -> Result<(
         OfflineCommand::Migrate(args) => migrate(args, output),
         OfflineCommand::Verify(place) => verify(place, false, output),
         OfflineCommand::Promote(place) => verify(place, true, output),
+        OfflineCommand::Rebuild(place) => rebuild(place, output),
     }
 }
 
@@ -111,6 +118,31 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     output.result(&report(migrated.as_ref(), &asked, seconds), |_| match &migrated {
         None => format!("the store in {} already uses {asked}; nothing was copied", data_dir.display()),
         Some(migrated) => text(migrated, seconds),
+    })
+}
+
+fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
+    let config = place.load("", None, &[])?;
+    ensure_on_disk(&config)?;
+    let _lock = mks_server::lock(&config.node.data_dir)?;
+    let Chosen { options, adapters, .. } = adapters::choose(&config, &*sandbox(&config)?)?;
+    mks_server::order_by_hand(&config, &options)?;
+    let bar = progress("copying", None);
+    let copied = mks_store::rebuild::copy(&options, &adapters, &mut |entries| {
+        bar.set_position(entries);
+        true
+    });
+    bar.finish_and_clear();
+    let copied =
+        copied.map_err(anyhow::Error::from)?.context("an earlier rebuild has its copy ready; start the node")?;
+    let (entries, aside) = (copied.entries, mks_store::rebuild::damaged_stores(&options.directory));
+    let (is_complete, text) = match &copied.salvage.scope {
+        RebuildScope::Partitions(lost) if lost.is_empty() => (true, "No record is missing"),
+        RebuildScope::Partitions(_) => (false, "Some records were not readable"),
+        RebuildScope::Everything => (false, "Any record may be missing, or be an earlier one"),
+    };
+    output.result(&json!({ "entries": entries, "complete": is_complete, "damaged_stores": aside }), |_| {
+        format!("{entries} entries are in a new store. {text}. Start the node now, and then run `mks doctor`")
     })
 }
 

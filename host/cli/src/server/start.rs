@@ -5,10 +5,13 @@ use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use clap::{Args, Subcommand, ValueEnum};
 use mks_builtin::BUILTINS;
-use mks_server::{Expelled, Reload, adapters, log};
+use mks_server::{Reload, Restart, adapters, log};
 use mks_settings::{Config, EXAMPLE, Flag, Sources};
 use serde_json::json;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
+use std::{env, io};
 
 /// The values of `log.format`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -100,7 +103,7 @@ pub(crate) enum ConfigCommand {
 impl StartArgs {
     fn sources(&self) -> Sources {
         // Skip variables that are not UTF-8, because all settings have text names and values.
-        let environment = std::env::vars_os().filter_map(|(n, v)| Some((n.into_string().ok()?, v.into_string().ok()?)));
+        let environment = env::vars_os().filter_map(|(n, v)| Some((n.into_string().ok()?, v.into_string().ok()?)));
         Sources { file: self.config.clone(), environment: environment.collect(), flags: self.flags() }
     }
 
@@ -146,10 +149,21 @@ pub(crate) fn start(args: &StartArgs) -> Result<(), Failure> {
     config.check_data_dir()?;
     config.warnings(&sources).iter().for_each(|warning| tracing::warn!("{warning}"));
     let reload = Reload { sources, set_level: log.set_level.clone() };
-    mks_server::run(config, BUILTINS, reload).map_err(|error| match error.downcast::<Expelled>() {
-        Ok(expelled) => Failure::Expelled(expelled),
-        Err(error) => Failure::Local(error),
-    })
+    let Err(error) = mks_server::run(config, BUILTINS, reload) else { return Ok(()) };
+    if error.is::<Restart>() {
+        drop(log);
+        return Err(Failure::Local(anyhow::Error::new(restart()).context(format!("can't restart; {error}"))));
+    }
+    Err(error.downcast().map_or_else(Failure::Local, Failure::Expelled))
+}
+
+/// Replaces this process by a new one with the same id and arguments, so that no supervisor is needed.
+fn restart() -> io::Error {
+    let mut arguments = env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // After an upgrade of the package, only the name leads to a binary.
+    let binary = env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| name.clone().into());
+    Command::new(binary).arg0(name).args(arguments).exec()
 }
 
 pub(crate) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Failure> {

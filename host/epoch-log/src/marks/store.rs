@@ -110,6 +110,10 @@ impl Store for MarkedStore {
         self.store.memory()
     }
 
+    fn find_damage(&self, goes_on: &dyn Fn() -> bool) -> Option<String> {
+        self.store.find_damage(goes_on)
+    }
+
     fn stats(&self) -> StoreStats {
         self.store.stats()
     }

@@ -1,5 +1,6 @@
 //! Implements openraft's log storage: the entries, the vote and the commit index.
 
+use super::vote_file::{Acknowledged, VoteFile};
 use super::{Failure, LogId, RaftEntry, TypeConfig, Vote, blocking, failure};
 use crate::codec::{decode, encode};
 use bytes::Bytes;
@@ -28,6 +29,7 @@ const BYTES_PER_READ_MAX: usize = 1 << 20;
 pub struct LogStore {
     store: Arc<dyn Store>,
     ends: Arc<Mutex<LogBounds>>,
+    vote_file: Arc<VoteFile>,
 }
 
 /// The ids of two Raft log entries: the last purged entry and the newest entry. The ids are cached, because finding the
@@ -60,7 +62,27 @@ impl LogStore {
             Ok(LogBounds { purged, last })
         })
         .await?;
-        Ok(Self { store, ends: Arc::new(Mutex::new(ends)) })
+        Ok(Self { store, ends: Arc::new(Mutex::new(ends)), vote_file: Arc::default() })
+    }
+
+    /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to `owed`.
+    pub(crate) async fn with_vote_file(self, vote_file: VoteFile, owed: Option<LogId>) -> Result<Self, StoreError> {
+        let log = Self { vote_file: Arc::new(vote_file), ..self };
+        let vote = log.read(VOTE, "vote").await?.unwrap_or_default();
+        log.commit(Vec::new(), Acknowledged { vote, last_log: log.ends().last.max(owed) }).await?;
+        Ok(log)
+    }
+
+    /// Makes `batch` durable, and then lets the file with the vote cover it.
+    async fn commit(&self, batch: Vec<Change>, acknowledged: Acknowledged) -> Result<(), StoreError> {
+        let vote_file = Arc::clone(&self.vote_file);
+        blocking(&self.store, move |store| {
+            if !batch.is_empty() {
+                store.apply(batch, Durability::Sync)?;
+            }
+            vote_file.raise(acknowledged)
+        })
+        .await
     }
 
     fn ends(&self) -> LogBounds {
@@ -97,6 +119,17 @@ impl LogStore {
         })
         .await
     }
+}
+
+/// The changes that empty the table, and leave a log that is purged up to `applied`.
+pub(super) fn replacement(applied: Option<LogId>, vote: Vote) -> Result<Vec<Change>, StoreError> {
+    let mut changes = vec![
+        Change::DeleteRange { table: Table::Log, start: Bytes::from_static(b"a"), end: Bytes::from_static(b"z") },
+        put(Bytes::from_static(VOTE), "vote", &vote)?,
+        put(Bytes::from_static(COMMITTED), "log id", &applied)?,
+    ];
+    changes.extend(applied.map(|applied| put(Bytes::from_static(PURGED), "log id", &applied)).transpose()?);
+    Ok(changes)
 }
 
 fn entry_key(index: u64) -> Bytes {
@@ -188,7 +221,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Ok(change) => change,
             Err(error) => return Err(fail(error)),
         };
-        self.apply(vec![change], Durability::Sync).await.map_err(fail)
+        self.commit(vec![change], Acknowledged { vote: *vote, last_log: None }).await.map_err(fail)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, Failure> {
@@ -225,7 +258,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 Err(error) => return Err(fail(error)),
             }
         }
-        if let Err(error) = self.apply(batch, Durability::Sync).await {
+        if let Err(error) = self.commit(batch, Acknowledged { last_log: last, ..Acknowledged::default() }).await {
             callback.log_io_completed(Err(std::io::Error::other(error.clone())));
             return Err(fail(error));
         }
@@ -252,7 +285,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let end = entry_key(log_id.index.saturating_add(1));
         let gone = Change::DeleteRange { table: Table::Log, start: entry_key(0), end };
         let result = match put(Bytes::from_static(PURGED), "log id", &log_id) {
-            Ok(purged) => self.apply(vec![purged, gone], Durability::Sync).await,
+            // After a snapshot from the leader, this is the last entry.
+            Ok(purged) => {
+                self.commit(vec![purged, gone], Acknowledged { last_log: Some(log_id), ..Acknowledged::default() })
+                    .await
+            }
             Err(error) => Err(error),
         };
         result.map_err(fail)?;

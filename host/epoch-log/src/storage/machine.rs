@@ -37,7 +37,7 @@ pub struct Machine {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppliedState {
     pub(crate) applied: Option<LogId>,
-    membership: Membership,
+    pub(crate) membership: Membership,
     pub(crate) state: Arc<State>,
 }
 
@@ -53,6 +53,13 @@ impl AppliedState {
 
     fn read(store: &dyn Store, key: &[u8]) -> Result<Option<Self>, StoreError> {
         Ok(store.get(Table::Log, key)?.map(|bytes| Self::decode(&bytes)).transpose()?)
+    }
+
+    fn snapshot(&self) -> Result<StoredSnapshot, StoreError> {
+        let Self { applied, membership, state } = self.clone();
+        let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
+        Ok(StoredSnapshot { meta, data: encode_state(state.level, state.as_ref())? })
     }
 
     fn change(&self, key: &'static [u8]) -> Result<Change, StoreError> {
@@ -184,14 +191,6 @@ impl Machine {
         });
     }
 
-    /// Builds a Raft snapshot of the current cluster state.
-    fn build(&self) -> Result<StoredSnapshot, StoreError> {
-        let AppliedState { applied, membership, state } = self.image();
-        let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
-        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
-        Ok(StoredSnapshot { meta, data: encode_state(state.level, state.as_ref())? })
-    }
-
     /// Stores a Raft snapshot that this node has built, unless a newer snapshot was installed meanwhile. Blocks the
     /// calling thread.
     fn save(&self, built: &StoredSnapshot) -> Result<(), StoreError> {
@@ -216,6 +215,11 @@ impl Machine {
         *snapshot = applied;
         Ok(())
     }
+}
+
+/// The changes that make `applied` the state and the snapshot.
+pub(super) fn replacement(applied: &AppliedState) -> Result<Vec<Change>, StoreError> {
+    Ok(vec![applied.change(IMAGE)?, snapshot_change(&applied.snapshot()?)?])
 }
 
 fn current(store: &dyn Store) -> Result<Option<StoredSnapshot>, StoreError> {
@@ -283,7 +287,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, Failure> {
         let machine = self.clone();
         let built = blocking(&self.store, move |_| {
-            let built = machine.build()?;
+            let built = machine.image().snapshot()?;
             machine.save(&built)?;
             Ok(built)
         });
@@ -329,7 +333,7 @@ mod tests {
         let machine = Machine::open(Arc::clone(&store)).await.unwrap();
         let stored = |store: &Arc<dyn Store>| current(store.as_ref()).unwrap().map(|stored| stored.meta.snapshot_id);
         machine.save(&at(5)).unwrap();
-        let built = machine.build().unwrap();
+        let built = machine.image().snapshot().unwrap();
         machine.install(at(9)).unwrap();
         machine.save(&built).unwrap();
         assert_eq!(stored(&store).as_deref(), Some("9"));

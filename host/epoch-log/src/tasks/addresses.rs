@@ -12,7 +12,7 @@ use crate::shared::SharedLog;
 use crate::wire::{Join, Process, Status, WireError, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use mks_logic::cluster::{Refusal, State};
+use mks_logic::cluster::{Member, Refusal, State};
 use mks_logic::model::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -104,10 +104,14 @@ pub(super) async fn check_addresses(core: &SharedLog, state: &State, join: &Join
 /// Whether the member that `join` is for still runs as another process. The joining process is then a clone.
 pub(super) async fn original_runs(core: &SharedLog, join: &Join) -> bool {
     let member = core.state.borrow().members.get(&join.node).cloned();
-    let Some(member) = member.filter(|member| member.directory == join.directory && member.boot_id != join.boot_id)
-    else {
-        return false;
-    };
+    match member.filter(|member| member.directory == join.directory && member.boot_id != join.boot_id) {
+        Some(member) => still_runs(core, &member).await,
+        None => false,
+    }
+}
+
+/// Whether the admitted process of a member answers.
+pub(super) async fn still_runs(core: &SharedLog, member: &Member) -> bool {
     let answer = request_status(core.options.wire.as_ref(), &member.addresses.peer, ORIGINAL_WAIT).await;
     answer.is_ok_and(|(_, process)| process.release.boot_id == member.boot_id)
 }

@@ -7,7 +7,7 @@
 use crate::shared::SharedLog;
 use crate::wire::{PROBE_WAIT, Probed};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use mks_logic::cluster::VOTERS_MAX;
+use mks_logic::cluster::{Duty, VOTERS_MAX};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,13 +77,14 @@ fn is_election_due(core: &SharedLog) -> bool {
     let Some(rank) = core.membership().voter_ids().position(|voter| voter == core.options.node.0) else { return false };
     let random_ms = (core.boot_id as u64).checked_rem(timing.election_window_ms).unwrap_or(0);
     let timeout_ms = timing.election_ms + timing.stagger_ms * (rank % VOTERS_MAX) as u64 + random_ms;
-    !core.is_leader() && !core.is_stalled() && core.silence() > Duration::from_millis(timeout_ms)
+    let may_stand = !core.is_stalled() && core.voter_status().may(Duty::Elect);
+    !core.is_leader() && may_stand && core.silence() > Duration::from_millis(timeout_ms)
 }
 
 /// Begins an election if a majority would vote for this node. Otherwise the term stays, so that a voter that was cut
 /// off deposes no leader when it returns.
 async fn campaign(core: &SharedLog) {
-    let last_log = core.raft.data_metrics().borrow().last_log;
+    let last_log = core.last_log();
     let voters_since = *core.membership().log_id();
     let would_vote = |probed: &Probed| {
         let is_free = match probed.view {

@@ -18,6 +18,7 @@ impl State {
         let of_plugin = self.plugin_history_text(signed.entry);
         let applied = self.dispatch(signed.entry)?;
         self.advance_regions();
+        self.trim_rebuilds();
         self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
@@ -105,6 +106,7 @@ impl State {
             Entry::CreateValidated { keyspace, validator } => self.create_validated(keyspace, *validator),
             Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
             Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
+            Entry::Rebuild { change } => self.change_rebuilds(change),
             Entry::FilterUsed { plugin } => self.record_filter_use(*plugin),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),

@@ -240,7 +240,7 @@ impl State {
         let may = |partition: &&PartitionId| {
             let waits = self.is_moving(**partition) || self.gc.leftovers.contains_key(*partition);
             let new = self.confirmed(**partition, node) < closed;
-            new && !waits && self.gc_owners(**partition).contains(&node)
+            new && !waits && self.gc_owners(**partition).contains(&node) && self.may_confirm(node, **partition, closed)
         };
         let confirmed: Vec<PartitionId> = partitions.iter().take(CONFIRM_MAX).filter(may).copied().collect();
         if confirmed.is_empty() {
@@ -332,15 +332,16 @@ impl State {
         for node in gone {
             self.gc.drained.remove(&node);
             self.gc.forget_leftover(node);
-            self.gc.confirmed.values_mut().for_each(|owners| {
-                owners.remove(&node);
-            });
-            self.gc.confirmed.retain(|_, owners| !owners.is_empty());
+            self.gc.forget_confirmations(node);
         }
     }
 }
 
 impl GcState {
+    pub(super) fn forget_confirmations(&mut self, node: NodeId) {
+        self.confirmed.retain(|_, owners| owners.remove(&node).is_none() || !owners.is_empty());
+    }
+
     fn forget_leftover(&mut self, node: NodeId) {
         self.leftovers.values_mut().for_each(|nodes| {
             nodes.remove(&node);

@@ -88,6 +88,7 @@ impl Entry {
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
             Self::Access { change, .. } => change.to_string(),
             Self::Backup { change } => return change.history_text(),
+            Self::Rebuild { change } => return change.history_text(before < after),
             Self::Advance => PERIODIC.to_string(),
             Self::Change { request, .. } => request.to_string(),
             Self::Region { change, .. } => change.to_string(),

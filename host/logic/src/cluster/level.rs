@@ -24,8 +24,11 @@ use alloc::format;
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
-/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`].
+/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, a member may rebuild a damaged store.
+pub const REBUILD_LEVEL: u32 = 8;
 
 /// From this feature level on, the deletes of a keyspace may erase, whatever its resolver is.
 pub const ERASE_LEVEL: u32 = 8;

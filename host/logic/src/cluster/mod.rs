@@ -47,17 +47,19 @@ pub use level::{
     BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
     LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL,
     OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
-    REGIONS_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
+    REBUILD_LEVEL, REGIONS_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
 pub use membership::plan::{Load, Plan};
+pub use membership::rebuilds::{Loss, Rebuild, RebuildChange, RebuildScope, Rebuilds};
 pub use membership::region_plan::RegionDryRun;
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
+pub use membership::status::{Duty, NodeStatus};
 pub use membership::tables::Tables;
 pub use membership::voters::VOTERS_MAX;
-pub use membership::witness::{DiskHistory, DiskMark, Witness};
+pub use membership::witness::{DiskHistory, DiskMark, WITNESS_WAIT_MS, Witness};
 pub use names::{VERSION_BYTES_MAX, bound_version, check_name};
 pub use parts::{Addresses, Copies, Keyspace, KeyspaceMode, Member, MemberState};
 pub use plugins::shadows::{Shadow, Shadows};
@@ -155,6 +157,8 @@ pub struct State {
     pub erasing_began: Epoch,
     /// Empty below the feature level [`PLUGIN_USES_LEVEL`].
     pub plugin_uses: PluginUses,
+    /// Empty below the feature level [`REBUILD_LEVEL`].
+    pub rebuilds: Rebuilds,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -395,6 +399,8 @@ pub enum Entry {
     },
     /// A member reports that a read has named a plugin as its filter. Requires [`PLUGIN_USES_LEVEL`].
     FilterUsed { plugin: ResolverHash },
+    /// A step in the rebuild of a member's store. Requires [`REBUILD_LEVEL`].
+    Rebuild { change: RebuildChange },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -17,7 +17,9 @@ pub enum Refusal {
     Order(String),
     /// The node id already belongs to a node with another data directory.
     #[error(
-        "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
+        "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory. \
+         If that directory is lost, run `mks node rebuild {}` and start the node again",
+        .node.0
     )]
     IdTaken { node: NodeId },
     /// The process that asked to join must stop, because a newer process has opened the same data directory.
@@ -32,8 +34,9 @@ pub enum Refusal {
     /// The data directory is an old copy, such as a restored backup.
     #[error(
         "the data directory of {node} is an old copy: the node has run since the copy was made. It would bring back \
-         values that were overwritten or deleted since. Start with an empty data directory and a new node id, and let \
-         that node replace {node}"
+         values that were overwritten or deleted since. Run `mks node rebuild {}` and start it again, or let a node \
+         with an empty data directory and a new id replace {node}",
+        .node.0
     )]
     RolledBack { node: NodeId },
     #[error("there is no member {node}; `mks node list` shows the members")]

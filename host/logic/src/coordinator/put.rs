@@ -377,7 +377,7 @@ impl WriteOp {
                 self.apply = None;
                 self.tally.ack(i);
             }
-            WriteOutcome::DedupAnswer(_) => {}
+            WriteOutcome::DedupAnswer(_) | WriteOutcome::DedupUnknown { .. } => {}
             WriteOutcome::NotApplied(_) if self.is_already_applied() => {
                 return WriteStep::Done(Err(self.quorum_lost()));
             }

@@ -56,7 +56,10 @@ impl Votes {
             Vote::Refused(refused) => {
                 self.tally.refuse(owner);
                 self.refusals.insert(refused);
-                let passes = matches!(refused, Refused::Busy | Refused::UnknownKeyspace | Refused::NotOwner);
+                let passes = matches!(
+                    refused,
+                    Refused::Busy | Refused::Rebuilding | Refused::UnknownKeyspace | Refused::NotOwner
+                );
                 self.failing |= u32::from(!passes) << owner;
             }
         }

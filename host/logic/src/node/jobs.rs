@@ -104,6 +104,7 @@ impl Node {
     }
 
     fn write_done(&mut self, step: &mut Step<'_>, job: JobId, origin: Option<JobFor>, outcome: WriteOutcome) {
+        let outcome = self.limit_dedup_answer(step.now.mono_us, outcome);
         self.watches.pause_if_refused(step.now.mono_us, &outcome);
         if let Some((recipient, vote)) = self.acceptor.on_written(&mut context!(self, step), job, &outcome) {
             self.send_vote(step, recipient, vote);

@@ -8,6 +8,7 @@ use super::shared::ring_digests::RingMatch;
 use super::subsystems::acceptor::{HeldOffer, VoteRecipient};
 use super::subsystems::local_store::{OwnerWrite, admit_key, admit_partition, submit_write};
 use super::{Node, Step};
+use crate::cluster::Duty;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
@@ -66,6 +67,9 @@ impl Node {
                 let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
                 let outcome = match admitted {
                     _ if !self.view.accepts_epoch(epoch) => ReadOutcome::StaleEpoch { current: self.view.state.epoch },
+                    Ok(_) if !self.view.may_in(self.view.place_of(&key).1, Duty::Count) => {
+                        ReadOutcome::Refused(Refused::Rebuilding)
+                    }
                     Ok(_) if self.scrub.may_lack_writes(&key) => ReadOutcome::Refused(Refused::Busy),
                     Ok(_) => {
                         let job = self.new_job(JobFor::Peer { node: from, tag });
@@ -136,6 +140,7 @@ impl Node {
         let current = self.view.state.epoch;
         let outcome = match admit_partition(&context!(self, step), &self.moves, ask.span.keyspace, ask.span.partition) {
             _ if !self.view.accepts_epoch(epoch) => PageOutcome::StaleEpoch { current },
+            Ok(_) if !self.view.may_in(ask.span.partition, Duty::Count) => PageOutcome::Refused(Refused::Rebuilding),
             Ok(_) if self.span_may_lack_writes(&ask.span) => PageOutcome::Refused(Refused::Busy),
             Ok(_) => {
                 let job = self.new_job(JobFor::Peer { node: from, tag });
@@ -168,6 +173,9 @@ impl Node {
         let late = self.refusal_if_closed(write);
         if write.fresh && !self.view.accepts_epoch(write.version.epoch) {
             Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
+        } else if write.fresh && !self.view.may_in(self.view.place_of(&write.key).1, Duty::Count) {
+            // Its answer would also say that it has seen no later write, and no delete.
+            Err(WriteOutcome::Refused(Refused::Rebuilding))
         } else if let Some(outcome) = late {
             Err(outcome)
         } else if self.jobs.large_bytes() >= self.view.limits.operations_bytes_max {
@@ -192,7 +200,7 @@ impl Node {
     fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
         // Just after a start, this node does not know yet how far tombstone GC has got. It can't tell whether the write
         // is too old to store safely, so answer `Busy`.
-        if !self.gc.knows_purged() || !write.fresh && self.view.incarnation.0 == 0 {
+        if !self.gc.knows_purged() || !write.fresh && !self.view.may(Duty::TakeRepairs) {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.view.state.partition_bits).partition;
@@ -206,10 +214,14 @@ impl Node {
         })
     }
 
-    /// Whether the local store refuses jobs for this partition now: the disk queue is full, or the partition is being
-    /// removed from this node.
-    pub(crate) fn store_refuses(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
-        self.disk_is_busy() || self.moves.is_dropping(partition, self.view.state.copies_max(keyspace))
+    /// Why the local store takes no job of a client for this partition now: the partition is in doubt, it is being
+    /// removed from this node, or the disk queue is full.
+    pub(crate) fn store_refusal(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> Option<Refused> {
+        if !self.view.may_in(partition, Duty::Count) {
+            return Some(Refused::Rebuilding);
+        }
+        let is_busy = self.disk_is_busy() || self.moves.is_dropping(partition, self.view.state.copies_max(keyspace));
+        is_busy.then_some(Refused::Busy)
     }
 
     /// Whether this node has reached its limit of disk jobs for client requests, whichever node coordinates them.

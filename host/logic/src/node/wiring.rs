@@ -239,7 +239,7 @@ impl MoveNeighbors for AroundMoves<'_> {
         copy: Option<CopyCursor>,
     ) -> bool {
         let comparable = self.gc.comparable_epoch(cx.view, pair.0);
-        self.anti_entropy.copy_and_compare(cx, pair, purpose, comparable, copy)
+        self.anti_entropy.start_full(cx, pair, purpose, comparable, copy)
     }
 
     fn has_hints(&self, view: &NodeView) -> bool {

@@ -166,6 +166,12 @@ pub trait Store: Read + Send + Sync {
         Ok(())
     }
 
+    /// The damage that a read has met, or that has made the engine stop. To find the latter, the call may read the
+    /// whole store, for as long as `goes_on` returns true.
+    fn find_damage(&self, _goes_on: &dyn Fn() -> bool) -> Option<String> {
+        self.stats().damage
+    }
+
     /// Returns statistics for status output and metrics. The call is cheap, so some numbers may be estimates.
     fn stats(&self) -> StoreStats;
 }
@@ -315,7 +321,7 @@ pub enum StoreError {
     #[error("the storage engine has too little memory: {0}. Nothing was written; raise node.memory_bytes_max")]
     MemoryFull(String),
     /// The engine detected corrupt data on the disk.
-    #[error("the store is damaged: {0}. Its data must be restored from the other owners")]
+    #[error("the store is damaged: {0}")]
     Corrupt(String),
     /// A fatal error, such as a failed fsync, left the storage engine in an unknown state. The failed store call is
     /// never retried.

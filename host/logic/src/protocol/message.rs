@@ -217,6 +217,11 @@ pub enum WriteOutcome {
     /// The answer to [`Message::Dedup`]. If the owner remembers applying the operation, holds the dot of a version that
     /// includes it, and the whole record.
     DedupAnswer(Option<(Dot, Record)>),
+    /// Another answer to [`Message::Dedup`]: the owner has no receipt, but has lost its receipts in a rebuild.
+    DedupUnknown {
+        /// It has all receipts of the last this many milliseconds.
+        known_ms: u64,
+    },
     /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the
     /// coordinator, so this result never crosses the network.
     NotApplied(TypeError),
@@ -318,6 +323,9 @@ pub enum Refused {
     /// The owner's ring differs from the coordinator's in the same epoch, so one node's cluster state is wrong.
     #[error("its table of owners differs from the coordinator's in the same epoch; the nodes' logs say what to do")]
     RingMismatch,
+    /// The owner may have forgotten writes of the partition, and counts in no quorum until it has fetched them.
+    #[error("it is rebuilding the partition after damage to its disk; `mks moves` shows the progress")]
+    Rebuilding,
 }
 
 impl Refused {
@@ -325,7 +333,9 @@ impl Refused {
     #[must_use]
     pub fn is_transient(self) -> bool {
         match self {
-            Self::UnknownKeyspace | Self::TimestampFromFuture | Self::Busy | Self::MemoryFull => true,
+            Self::UnknownKeyspace | Self::TimestampFromFuture | Self::Busy | Self::MemoryFull | Self::Rebuilding => {
+                true
+            }
             Self::DiskFull | Self::Store | Self::DamagedRecord | Self::HintsFull | Self::RingMismatch => true,
             Self::NotOwner | Self::Damaged | Self::Closed => false,
             Self::TooManySiblings | Self::ContextTooLarge => false,

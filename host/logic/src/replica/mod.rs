@@ -16,6 +16,7 @@ pub mod scrub;
 pub mod moves;
 pub mod purge;
 pub mod bound;
+pub mod salvage;
 mod decide;
 mod run;
 

@@ -116,6 +116,7 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Admin/PluginLogs", Cluster(Observe)),
     method("/mks.v1.Admin/PlanChange", Cluster(Operate)),
     change("/mks.v1.Admin/ChangeMembers", Cluster(Operate)),
+    change("/mks.v1.Admin/RebuildNode", Cluster(Operate)),
     method("/mks.v1.Admin/ListRegions", Cluster(Observe)),
     method("/mks.v1.Admin/PlanRegion", Cluster(Operate)),
     change("/mks.v1.Admin/ChangeRegion", Cluster(Operate)),

@@ -9,6 +9,8 @@ mod conformance;
 mod crash;
 #[path = "../../../store/tests/store/damage.rs"]
 mod damage;
+#[path = "../../../store/tests/store/flips.rs"]
+mod flips;
 #[path = "../../../store/tests/store/full.rs"]
 mod full;
 #[path = "../../../store/tests/store/history.rs"]
@@ -19,6 +21,8 @@ mod power;
 #[cfg(target_os = "linux")]
 #[path = "../../../store/tests/store/power_disk.rs"]
 mod power_disk;
+#[path = "../../../store/tests/store/rebuild.rs"]
+mod rebuild;
 #[path = "../../../store/tests/store/reclaim.rs"]
 mod reclaim;
 #[path = "../../../store/tests/store/shadow.rs"]

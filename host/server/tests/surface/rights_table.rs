@@ -38,7 +38,7 @@ const TABLE: &[(&str, &str)] = &[
     ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts, Admin/PluginLogs"),
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
     ("---OA", "Admin/ListRegions, Admin/PlanRegion, Admin/ChangeRegion, GET /v1/regions"),
-    ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
+    ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact, Admin/RebuildNode"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
     ("----A", "Access/Change, Access/List, Kv/DeleteRange, Kv/ApplyAndView, DELETE /range/k"),

@@ -451,6 +451,10 @@ impl<S: Store> Store for AdaptedStore<S> {
         self.store.upgrade_format()
     }
 
+    fn find_damage(&self, goes_on: &dyn Fn() -> bool) -> Option<String> {
+        self.store.find_damage(goes_on)
+    }
+
     fn stats(&self) -> StoreStats {
         self.store.stats()
     }

@@ -45,6 +45,8 @@ pub(crate) enum OpenMode {
     Create,
     /// The engine's files must exist. A missing file is corruption.
     Existing,
+    /// The files are links to those of a damaged store. The engine skips what it can't read, and gets no writes.
+    Damaged,
 }
 
 /// A storage engine. [`crate::guard::GuardedStore`] wraps it and implements the behaviour that all engines share.
@@ -71,6 +73,12 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// [`StoreError::Fatal`] if a background thread has failed.
     fn check(&self) -> Result<(), StoreError> {
         Ok(())
+    }
+
+    /// Why the engine's own flushes and compactions have ended, if they have. Any error but [`StoreError::Corrupt`] may
+    /// still come from damage.
+    fn background_failure(&self) -> Option<StoreError> {
+        self.check().err()
     }
 
     /// Takes a snapshot. If a batch is being written concurrently, the snapshot may contain a part of it.

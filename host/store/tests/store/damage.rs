@@ -119,7 +119,7 @@ impl Content {
 }
 
 /// The damaged forms of a file, each with its description. `None` stands for a file that is gone.
-fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
+pub(crate) fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
     let used = whole.used.len();
     let mut damages = vec![("gone".to_owned(), None), ("emptied".to_owned(), Some(Content::of(Vec::new())))];
     if used > 1 {

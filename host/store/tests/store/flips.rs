@@ -2,10 +2,10 @@
 
 use crate::damage::{Effect, Image, effect};
 use crate::history::{self, placed};
-use crate::{layouts, small};
+use crate::layouts;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_store::conformance::{self, Contents};
-use mks_store::{Engine, OpenError, Options, open};
+use mks_store::{Options, open};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -23,7 +23,7 @@ const FJALL_BATCH_END: &[u8] = b"FJL\x03";
 const FJALL_HEADER_BYTES: usize = 13;
 
 /// Returns the files of an open store once it has recorded all its writes as synced, and has stopped changing them.
-fn image_when_idle(store: &dyn Store, directory: &Path) -> Image {
+pub(crate) fn image_when_idle(store: &dyn Store, directory: &Path) -> Image {
     store.apply(Vec::new(), Durability::Sync).unwrap();
     let mut last = None;
     loop {
@@ -42,7 +42,7 @@ fn has_synced_beacon(image: &Image) -> bool {
 }
 
 /// The files of a store while it is idle and after it has closed, and its contents.
-fn images(layout: &Options) -> ([Image; 2], Contents) {
+pub(crate) fn images(layout: &Options) -> ([Image; 2], Contents) {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&placed(layout, directory.path())).unwrap();
     for n in 1..=BATCHES {
@@ -105,45 +105,9 @@ fn a_flipped_bit_at_each_place_gives_right_answers_or_reports_damage() {
     no_flip_gives_wrong_data(1);
 }
 
-fn put(store: &dyn Store, value: &'static str) {
+pub(crate) fn put(store: &dyn Store, value: &'static str) {
     let change = Change::Put { table: Table::Records, key: "lock".into(), value: value.into() };
     store.apply(vec![change], Durability::Sync).unwrap();
-}
-
-#[test]
-fn damage_of_the_last_write_of_an_idle_store_is_reported_and_its_bytes_are_kept() {
-    for layout in layouts().filter(|layout| !matches!(layout.engine, Engine::Component(_))) {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(&placed(&layout, directory.path())).unwrap();
-        put(&*store, "damaged, intact");
-        let image = image_when_idle(&*store, directory.path());
-        let find = |bytes: &[u8], text: &str| bytes.windows(text.len()).position(|part| part == text.as_bytes());
-        let mut files = image.files.iter();
-        let ((name, journal), at) = files.find_map(|file| Some((file, find(&file.1.used, "damaged")?))).unwrap();
-        let victim = image.write_with(name, Some(&journal.flipped(at, 0)));
-        for _ in 0..2 {
-            let opened = open(&placed(&layout, victim.path()));
-            assert!(matches!(opened, Err(OpenError::Corrupt { .. })), "{}: {:?}", layout.engine, opened.err());
-            let left = Image::of(victim.path()).unwrap().files;
-            assert!(left.iter().any(|(_, content)| find(&content.used, "intact").is_some()), "{}", layout.engine);
-        }
-    }
-}
-
-#[test]
-fn fjall_starts_with_no_damaged_manifest_and_deletes_no_file() {
-    let layout = small(Engine::Fjall, Path::new(""));
-    let ([_, image], _) = images(&layout);
-    let is_manifest = |name: &Path| name.parent().is_some_and(|tree| tree.ends_with("keyspaces/1"));
-    let manifests: Vec<_> = image.files.iter().filter(|(name, _)| is_manifest(name)).collect();
-    let current = manifests.iter().find(|(name, _)| name.ends_with("current")).unwrap();
-    let newest = format!("v{}", current.1.used[0]);
-    let (name, manifest) = manifests.iter().find(|(name, _)| name.ends_with(&newest)).unwrap();
-    for at in (0..manifest.used.len()).step_by(7) {
-        let victim = image.write_with(name, Some(&manifest.flipped(at, at % 8)));
-        assert!(matches!(open(&placed(&layout, victim.path())), Err(OpenError::Corrupt { .. })), "byte {at}");
-        assert!(image.files.iter().all(|(name, _)| victim.path().join(name).exists()), "byte {at}");
-    }
 }
 
 #[test]

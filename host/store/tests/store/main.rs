@@ -15,7 +15,9 @@ mod open;
 mod power;
 #[cfg(target_os = "linux")]
 mod power_disk;
+mod rebuild;
 mod reclaim;
+mod refusals;
 mod separated;
 mod shadow;
 mod skip;

@@ -8,6 +8,7 @@ mod marks;
 mod appender;
 mod release;
 mod recovery;
+mod remains;
 
 use crate::entry::{self, Entry, HEAD_BYTES, Kind, Pointer, Position, Salt};
 use appender::Tail;

@@ -93,6 +93,17 @@ impl Reader {
         Ok(is_valid.then_some(head))
     }
 
+    /// Moves on until [`Self::head`] finds an entry, or the file ends.
+    pub(super) fn next_valid_head(&mut self) -> Result<Option<Head>, Failure> {
+        while self.bytes_left() >= HEAD_BYTES {
+            if let Some(head) = self.head()? {
+                return Ok(Some(head));
+            }
+            self.position.at += 1;
+        }
+        Ok(None)
+    }
+
     /// Returns the header of an entry that [`Self::head`] has rejected, if only one of its bytes is damaged.
     pub(crate) fn corrected_head(&mut self) -> Result<Option<Head>, Failure> {
         let at = self.position.at;

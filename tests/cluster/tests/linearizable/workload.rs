@@ -43,7 +43,7 @@ struct Shared {
 }
 
 /// Running clients.
-pub(super) struct Workload {
+pub(crate) struct Workload {
     keyspace: &'static str,
     shared: Arc<Shared>,
     clients: JoinSet<()>,

@@ -152,6 +152,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<node::meta_cache::MetaCache>::default(),
         Box::<consistency::phantoms::Phantoms>::default(),
         Box::<consistency::ranges::Ranges>::default(),
+        Box::<durability::rebuilds::Rebuilds>::default(),
         Box::<durability::regions::Regions>::default(),
         Box::<cluster::replaced::ReusedNames>::default(),
         Box::<node::replies::Replies>::default(),

@@ -240,6 +240,12 @@ impl Disk {
         state.unsynced = Default::default();
     }
 
+    /// Replaces all data by those of a salvage, which may lack the records `lost`.
+    pub(crate) fn replace_by_salvage(&self, salvage: &Self, lost: &BTreeSet<Bytes>) {
+        self.roll_back_to(salvage);
+        self.state().corrupted.extend(lost.iter().cloned());
+    }
+
     /// Returns a record as it was written, without injected I/O errors or corruption.
     #[must_use]
     pub fn record(&self, key: &[u8]) -> Record {
@@ -398,6 +404,50 @@ impl Store for Disk {
         let is_full = matches!(state.fault, DiskFault::Writes(StoreError::Full(_)));
         let free = if is_full { FreeSpace::Low } else { FreeSpace::Enough };
         StoreStats { engine: "simulated", free, fsyncs: state.fsyncs, ..StoreStats::default() }
+    }
+}
+
+/// A disk whose scans fail at the records with these keys.
+pub(crate) struct Unreadable<'a> {
+    pub(crate) disk: &'a Disk,
+    pub(crate) keys: BTreeSet<Bytes>,
+}
+
+impl Read for Unreadable<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Read::get(self.disk, table, key)
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.visit(table, start, end, visit, |_| ())
+    }
+
+    fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.visit(table, start, end, visit, <[_]>::reverse)
+    }
+}
+
+impl Unreadable<'_> {
+    fn visit(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: Visit<'_>,
+        order: fn(&mut [(Bytes, Bytes)]),
+    ) -> Result<(), StoreError> {
+        let is_within = |(key, _): &(Bytes, Bytes)| &key[..] >= start && end.is_none_or(|end| &key[..] < end);
+        let mut rows: Vec<_> = self.disk.state().rows[table as usize].clone().into_iter().filter(is_within).collect();
+        order(&mut rows);
+        for (key, value) in rows {
+            if table == Table::Records && self.keys.contains(&key) {
+                return Err(StoreError::Corrupt("injected fault".into()));
+            }
+            if visit(&key, &value).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -13,7 +13,8 @@ use mks_logic::model::time::Now;
 use mks_logic::node::Node;
 use mks_logic::protocol::job::WriteJob;
 use mks_logic::replica::Ports;
-use std::collections::BTreeMap;
+use mks_logic::replica::salvage::Salvage;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -31,6 +32,7 @@ pub struct Machine {
     pub enforced: Access,
     pub disk: Disk,
     pub marks: DiskMarks,
+    pub(crate) damage: Damage,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
@@ -96,6 +98,7 @@ impl Machine {
             enforced: Access::default(),
             disk: Disk::default(),
             marks: DiskMarks::default(),
+            damage: Damage::default(),
             digests: SharedDigests::default(),
             unverified: Vec::new(),
             dots: DotAllocator::default(),
@@ -165,6 +168,11 @@ impl Machine {
         }
     }
 
+    /// Whether the machine may lack records that its damaged store had.
+    pub(crate) fn is_rebuilding(&self, state: &State) -> bool {
+        !self.gone && (self.damage.salvage.is_some() || state.rebuilds.running(self.id).is_some())
+    }
+
     /// The disk mark that the machine sends with a frame.
     pub(crate) fn mark(&self) -> DiskMark {
         DiskMark { boot_id: self.boot_id, batches: self.disk.fsyncs() }
@@ -181,4 +189,17 @@ pub struct DiskMarks {
     pub(crate) heard: BTreeMap<NodeId, u64>,
     /// An earlier state of the disk, with the history that it holds.
     pub(crate) copy: Option<(Disk, DiskHistory)>,
+}
+
+/// What the simulator knows about the damage of a machine's store.
+#[derive(Debug, Default)]
+pub(crate) struct Damage {
+    /// The storage keys of the records that the running rebuild must fetch.
+    pub(crate) keys: BTreeSet<Bytes>,
+    /// Set until the epoch log knows of the new store, and its records are sifted.
+    pub(crate) salvage: Option<Salvage>,
+    /// The process that waits for that.
+    pub(crate) boot_id: Option<u128>,
+    /// An earlier state of the disk, to which later damage may take it back.
+    pub(crate) earlier: Option<Disk>,
 }

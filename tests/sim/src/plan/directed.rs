@@ -5,7 +5,7 @@
 //! numbers.
 
 use super::draw::usual_limits;
-use super::{MS, PaxosPlan, Plan, Rule, regions};
+use super::{MS, PaxosPlan, Plan, Rule, damage, regions};
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
@@ -119,7 +119,11 @@ static DIRECTED: &[Scenario] = &[
     scenario("paused-owner", paused_owner, &[Bug::DelayUnnoticed]),
     scenario("jump-in-round", jump_in_round, &[Bug::RoundClockUnchecked]),
     scenario("lone-owners", lone_owners, &[Bug::CutOffOwnerSkipped]),
-    scenario("old-disk", old_disk, &[Bug::OldDiskServes]),
+    scenario("old-disk", old_disk, &[Bug::OldDiskServes, Bug::SlowWitnessSkipped]),
+    scenario("damage", Plan::damaged, &[]),
+    scenario("stale-rebuilds", damage::stale_rebuilds, &[Bug::RebuiltReadsEarly]),
+    scenario("rebuilt-acceptors", damage::rebuilt_acceptors, &[Bug::RebuiltVotesEarly]),
+    scenario("purged-rebuilds", |seed| purging(seed, Workload::Tombstones, &[Fault::Damage]), &[Bug::SalvageUnsifted]),
     scenario("touches", Plan::touching, &[]),
     scenario(
         "stale-touches",

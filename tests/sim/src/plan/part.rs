@@ -41,6 +41,7 @@ pub(crate) const TOUCHES: u64 = 45;
 pub(crate) const INSPECTORS: u64 = 46;
 pub(crate) const REGIONS: u64 = 47;
 pub(crate) const ERASURE: u64 = 48;
+pub(crate) const DAMAGE: u64 = 49;
 /// Each fault class has its own random number generator. The generator for class `i` is seeded from the run's seed and
 /// `FAULTS + i`.
 pub(crate) const FAULTS: u64 = 100;

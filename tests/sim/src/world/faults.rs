@@ -2,6 +2,7 @@
 
 mod clocks;
 mod old_disks;
+mod damage;
 mod lone_owners;
 mod releases;
 mod drops;
@@ -148,6 +149,7 @@ impl World {
             Fault::Drop => self.churn_keyspace(number),
             Fault::Access => self.administer(number),
             Fault::OldDisk => self.old_disk(a, lasts, number),
+            Fault::Damage => self.damage(a, lasts, number),
             Fault::OwnerPause => self.pause_first_owner(number),
             Fault::RoundJump => self.next_round_jump_us = Some(lasts),
             Fault::LateRetry => self.outlast_trail(),
@@ -210,7 +212,7 @@ impl World {
         let faults = self.sim.plan.faults;
         let which = if self.sim.plan.neighbour && number >> 50 & 1 == 1 { NEIGHBOUR } else { KEYSPACE };
         let Some(keyspace) = state.keyspaces.get(&which) else { return };
-        let least = if faults.has(Fault::Members) || faults.has(Fault::BitFlip) { 2 } else { 1 };
+        let least = if faults.has(Fault::Members) || self.sim.plan.corrupts_disks() { 2 } else { 1 };
         let Copies { n, r, w } = if number >> 32 & 7 == 0 && state.change.is_some() {
             // Cancel a pending change of N, R or W by requesting the keyspace's current settings.
             keyspace.copies()
@@ -234,8 +236,7 @@ impl World {
     /// Returns a request that declares the member `gone` dead, which loses its data. Returns `None` if the run already
     /// has a dead member or corrupts disks, because a second loss could destroy a write's last copy.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
-        let faults = self.sim.plan.faults;
-        let node = gone.filter(|_| !self.sim.node_lost && !faults.has(Fault::BitFlip))?;
+        let node = gone.filter(|_| !self.sim.node_lost && !self.sim.plan.corrupts_disks())?;
         let request = match by {
             Some(by) => ChangeRequest::Replace { gone: node, by, dead: true },
             None => ChangeRequest::Leave { node, dead: true },

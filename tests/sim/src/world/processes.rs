@@ -67,14 +67,12 @@ impl World {
         if self.machine(id).node.is_some() || self.machine(id).gone {
             return;
         }
-        if !self.open_digests(id) {
-            // A process that cannot read its disk exits and is restarted.
+        if !self.has_reported_salvage(id) || !self.open_digests(id) {
+            // The process waits for the epoch log. If it cannot read its disk, it exits and is restarted.
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // Pick a new random boot id at each start. Message ids derive from it, so a late reply from before the restart
-        // cannot match a new message.
-        let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
+        let boot_id = self.machine(id).damage.boot_id.take().unwrap_or_else(|| self.draw_boot_id());
         self.machine(id).boot_id = boot_id;
         self.open(id);
         // Catch up with the epoch log, and propose to rejoin the cluster with a new incarnation number.
@@ -82,6 +80,12 @@ impl World {
         let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
         self.propose(log::open(id, boot_id));
+    }
+
+    /// Each start has a new random boot id. Message ids derive from it, so a late reply from before a restart cannot
+    /// match a new message.
+    pub(crate) fn draw_boot_id(&mut self) -> u128 {
+        u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw())
     }
 
     /// Loads a node's anti-entropy state from its disk: the hashes, and the keys to recheck after corruption. Returns

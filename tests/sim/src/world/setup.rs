@@ -78,6 +78,7 @@ impl World {
             waiting: 0,
             watchers_behind: 0,
             node_lost: false,
+            has_damaged_two: false,
             survivors: None,
             have_regions_converged: false,
             many_ahead: false,

@@ -105,14 +105,16 @@ impl State {
         self.regions.homes().map(move |home| self.tables(partition, replication, home))
     }
 
-    /// The tables from whose old owners `node` fetches a partition. If a write quorum in one of its own tables has
-    /// died, only other regions may still have a write, so it fetches from all.
+    /// The tables from whose old owners `node` fetches a partition that it gains or rebuilds. If a write quorum in one
+    /// of its own tables is dead or in doubt, only other regions may still have a write, so it fetches from all.
     #[must_use]
     pub fn source_tables(&self, node: NodeId, partition: PartitionId) -> Vec<Tables<'_>> {
-        let is_gained = |tables: &Tables<'_>| tables.gainers().any(|gainer| gainer == node);
-        let has_lost_quorum = |tables: Tables<'_>| {
-            tables.old.iter().filter(|owner| !self.has_living(**owner)).count() >= usize::from(tables.now.w)
+        let is_in_doubt = self.rebuilds.doubts(node, partition);
+        let is_gained = |tables: &Tables<'_>| match is_in_doubt {
+            true => tables.old.contains(&node) || tables.next.contains(&node),
+            false => tables.gainers().any(|gainer| gainer == node),
         };
+        let has_lost_quorum = |tables| self.has_lost_quorum(tables, partition);
         let mut sources = Vec::new();
         for replication in self.replications() {
             let all = || self.all_tables(partition, replication);

@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
+use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Duty, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::node::Node;
@@ -93,7 +93,7 @@ impl Node {
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and
     /// its clock must agree with the peers' clocks.
     pub(crate) fn check_coordinates(&self, now: ClockReading) -> Result<CheckedTime, OpError> {
-        if self.view.incarnation.0 == 0 { Err(OpError::NotAdmitted) } else { self.view.check_clock(now) }
+        if self.view.may(Duty::Coordinate) { self.view.check_clock(now) } else { Err(OpError::NotAdmitted) }
     }
 
     /// A value of a backup may be larger than those of clients: a merge has made it, or its cluster had another limit.

@@ -18,7 +18,7 @@
 //!
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
-//! replica that does not answer.
+//! replica that does not answer. So does a member that has lost its receipts in a rebuild.
 //!
 //! In a regional keyspace, the check asks the replicas of all regions. If the client names one region in all attempts,
 //! only the owners there can have applied one. The check then asks only that region, so it also works during a cut.
@@ -113,6 +113,8 @@ pub(crate) struct Claims {
     dedup_until: MonoUs,
     /// When this node last connected to any peer.
     linked: MonoUs,
+    /// Set if this node may have lost receipts that retries still need: when this process began to store them.
+    receipts_since: Option<MonoUs>,
 }
 
 impl Claims {
@@ -133,6 +135,7 @@ impl Claims {
             last_tick: 0,
             dedup_until: 0,
             linked: 0,
+            receipts_since: None,
         }
     }
 
@@ -186,6 +189,10 @@ impl Node {
         for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.absent.entry(*node).or_insert(now.mono_us);
         }
+        if starts && let Some(rebuild) = self.view.state.rebuilds.latest.get(&self.view.me) {
+            let is_recent = !rebuild.waits.is_empty() || now_ms.abs_diff(rebuild.receipts_lost_ms) <= 2 * KEPT_MS;
+            self.claims.receipts_since = (rebuild.receipts_lost_ms != 0 && is_recent).then_some(now.mono_us);
+        }
         let ring_digest = self.view.ring_digests.of(self.view.state.epoch);
         if self.claims.ring.0 != ring_digest {
             self.claims.ring = (ring_digest, step.now.mono_us);
@@ -223,18 +230,28 @@ impl Node {
         resumes || step.now.mono_us < dedup_until || begun < linked
     }
 
-    /// The nodes that may have applied the operation `request` on `key`.
-    fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: &Request) -> BTreeSet<NodeId> {
-        let state = &self.view.state;
-        let place @ (keyspace, partition) = self.view.place_of(key);
+    /// Whether the id of `request` proves that it was made in the last `age_ms` milliseconds.
+    fn is_younger(&self, step: &Step<'_>, request: &Request, age_ms: u64) -> bool {
         // Allow for clock skew twice: between nodes, and between node and client.
         let now_ms = self.view.cluster_time(step.now).unix_ms();
         let margin_ms = 2 * self.view.limits.clock_offset_max_ms;
         let made_ms = request.request_id.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
-        let was_made_after = |since_us: MonoUs| {
-            let since_ms = now_ms.saturating_sub((step.now.mono_us - since_us) / 1_000);
-            made_ms.is_some_and(|made_ms| since_ms + margin_ms < made_ms)
-        };
+        made_ms.is_some_and(|made_ms| now_ms.saturating_sub(age_ms) + margin_ms < made_ms)
+    }
+
+    /// Limits the store's answer that it has no receipt to the time since this node has lost its receipts.
+    pub(crate) fn limit_dedup_answer(&self, now: MonoUs, outcome: WriteOutcome) -> WriteOutcome {
+        match (outcome, self.claims.receipts_since.map(|since| (now - since) / 1_000)) {
+            (WriteOutcome::DedupAnswer(None), Some(known_ms @ ..KEPT_MS)) => WriteOutcome::DedupUnknown { known_ms },
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// The nodes that may have applied the operation `request` on `key`.
+    fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: &Request) -> BTreeSet<NodeId> {
+        let state = &self.view.state;
+        let place @ (keyspace, partition) = self.view.place_of(key);
+        let was_made_after = |since_us: MonoUs| self.is_younger(step, request, (step.now.mono_us - since_us) / 1_000);
         let has_new_ring = step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000;
         // Before a change of the ring, the named region may have used the owners of another one.
         let is_local =
@@ -407,7 +424,14 @@ impl Node {
         replica: NodeId,
         outcome: &WriteOutcome,
     ) -> bool {
-        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return false };
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get(&tag) else { return false };
+        let outcome = match outcome {
+            WriteOutcome::DedupUnknown { known_ms } if self.is_younger(step, &op.request, *known_ms) => {
+                &WriteOutcome::DedupAnswer(None)
+            }
+            outcome => outcome,
+        };
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         match outcome {
             WriteOutcome::DedupAnswer(Some(known)) => self.finish_dedup(step, tag, Some(known.clone())),
             WriteOutcome::DedupAnswer(None) => {

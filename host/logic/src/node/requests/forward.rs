@@ -1,5 +1,6 @@
 //! Forwards a request to an owner, which then coordinates it, and relays the reply.
 
+use crate::cluster::Duty;
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
@@ -97,7 +98,7 @@ impl Node {
     /// Whether this node forwards writes even as their owner. Only the epoch log admits a process that has started, and
     /// a region that is cut off can't reach it.
     pub(crate) fn passes_writes_on(&self) -> bool {
-        self.view.incarnation.0 == 0 && self.view.state.regions.exist()
+        !self.view.may(Duty::Coordinate) && self.view.state.regions.exist()
     }
 
     fn choose_coordinator(

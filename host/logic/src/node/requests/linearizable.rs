@@ -14,7 +14,7 @@ use super::forward::is_local_failure;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
-use crate::model::id::{Incarnation, Key, NodeId};
+use crate::model::id::{Incarnation, Key, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::node::op_table::prefer_unknown;
 use crate::node::shared::ranking::Work;
@@ -92,7 +92,8 @@ impl Node {
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
         let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
-        let proposer = may_forward(waiter).then(|| self.choose_proposer(step, owners, majority, &tried)).flatten();
+        let proposer =
+            may_forward(waiter).then(|| self.choose_proposer(step, partition, owners, majority, &tried)).flatten();
         let Some(to) = proposer.filter(|owner| *owner != self.view.me) else {
             if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);
@@ -123,6 +124,7 @@ impl Node {
     fn choose_proposer(
         &self,
         step: &Step<'_>,
+        partition: PartitionId,
         owners: &[NodeId],
         majority: u8,
         tried: &BTreeSet<NodeId>,
@@ -132,7 +134,8 @@ impl Node {
             false => self.view.is_reachable(*owner) && !tried.contains(owner),
         };
         let ranking = self.view.rank(step.now.mono_us, owners.iter().copied(), Work::Propose);
-        owners.iter().copied().filter(is_fit).find(|owner| !ranking.is_slow(*owner, majority))
+        let is_whole = |owner: &NodeId| !self.view.state.rebuilds.doubts(*owner, partition);
+        owners.iter().copied().filter(is_fit).filter(is_whole).find(|owner| !ranking.is_slow(*owner, majority))
     }
 
     /// How long to wait for `proposer`, in microseconds.

@@ -110,7 +110,9 @@ impl Node {
                 let epoch = self.view.state.epoch;
                 let ring_digest = self.view.ring_digests.of(epoch);
                 self.send(step, owner, Message::List { tag, epoch, ring_digest, ask });
-            } else if dead || self.store_refuses(ask.span.place()) || self.span_may_lack_writes(&ask.span) {
+            } else if let Some(refused) = self.store_refusal(ask.span.place()) {
+                self.on_listed(step, tag, owner, PageOutcome::Refused(refused));
+            } else if dead || self.span_may_lack_writes(&ask.span) {
                 self.on_listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
             } else {
                 let job = self.new_job(JobFor::Own(tag));

@@ -3,6 +3,7 @@
 //! The owner first compares the partition with N - W other owners. Together they include one of any W owners that have
 //! acknowledged a write. The owner remembers these comparisons, so the backup's further requests need none.
 
+use crate::cluster::Duty;
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
@@ -74,8 +75,8 @@ impl Node {
     fn comparison_progress(&self, Pack { attempt, span, .. }: &Pack) -> Result<ComparisonProgress, OpError> {
         self.view.keyspace(span.keyspace)?;
         let owners = self.view.state.owners_of(span.partition, span.keyspace);
-        let is_admitted = self.view.incarnation.0 != 0 && self.view.state.has_living(self.view.me);
-        if !is_admitted || !owners.read.contains(&self.view.me) {
+        let is_trusted = self.view.may_in(span.partition, Duty::Represent) && self.view.state.has_living(self.view.me);
+        if !is_trusted || !owners.read.contains(&self.view.me) {
             return Err(OpError::NoOwner);
         }
         // Scrub takes a damaged record out of the digests, so a backup would not even ask for it.
@@ -111,13 +112,14 @@ impl Node {
         // A comparison with a stalled disk on either side would not end.
         let can_compare = |owner: &NodeId| {
             self.view.is_linked(*owner)
+                && self.view.state.is_whole(*owner, partition)
                 && ![self.view.me, *owner].iter().any(|side| self.view.misses_writes(*side, place))
         };
         let reachable: Vec<NodeId> = progress.open.iter().copied().filter(can_compare).collect();
         if progress.done + reachable.len() < progress.needed {
             return self.pack_elsewhere(step, tag, self.uncompared(partition, &progress));
         }
-        if progress.done >= progress.needed && !self.store_refuses(place) {
+        if progress.done >= progress.needed && self.store_refusal(place).is_none() {
             return self.read_pack(step, tag, PackStage::Read);
         }
         let (running, idle): (Vec<NodeId>, Vec<NodeId>) =
@@ -132,6 +134,7 @@ impl Node {
                 (partition, owner),
                 SyncPurpose::Pack(attempt),
                 comparable,
+                None,
             );
         }
         self.ops.hedges.insert((step.now.mono_us + self.view.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR, tag));

@@ -78,10 +78,11 @@ impl Node {
         // A node that was declared dead must not answer reads. A partition may have moved without that node, so the
         // node's data may be stale.
         let dead = !self.view.state.has_living(self.view.me);
+        let is_outdated = || (dead || self.scrub.may_lack_writes(&key)).then_some(Refused::Busy);
         if owner == self.view.me
-            && (dead || self.store_refuses(self.view.place_of(&key)) || self.scrub.may_lack_writes(&key))
+            && let Some(refused) = self.store_refusal(self.view.place_of(&key)).or_else(is_outdated)
         {
-            self.on_found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
+            self.on_found(step, tag, owner, ReadOutcome::Refused(refused));
         } else if owner == self.view.me {
             self.read_local(step, tag, key, want);
         } else {

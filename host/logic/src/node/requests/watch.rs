@@ -12,6 +12,7 @@
 mod log;
 
 use super::dispatch::Route;
+use crate::cluster::Duty;
 use crate::coordinator::list::Watched;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
@@ -133,12 +134,13 @@ impl Node {
     fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
         let assigned = self.view.owners(span.place(), Reach::Own);
         let reached = assigned.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
-        let is_admitted =
-            self.view.incarnation.0 != 0 && self.gc.knows_purged() && self.view.state.has_living(self.view.me);
+        let is_trusted = self.view.may_in(span.partition, Duty::Represent)
+            && self.gc.knows_purged()
+            && self.view.state.has_living(self.view.me);
         let store_works = step.now.mono_us >= self.watches.paused_until
             && !self.span_may_lack_writes(span)
             && !self.view.misses_writes(self.view.me, span.place());
-        is_admitted && store_works && assigned.read.contains(&self.view.me) && reached >= usize::from(assigned.r)
+        is_trusted && store_works && assigned.read.contains(&self.view.me) && reached >= usize::from(assigned.r)
     }
 
     /// Answers the watchers that wait for a stalled disk. Their next request goes to another owner.
@@ -251,7 +253,7 @@ impl Node {
         for version in &missing {
             // Storing a version below the GC watermark could resurrect a deleted value. Answer `Busy` instead, so that
             // the client retries until anti-entropy has reconciled the key.
-            if self.store_refuses(place) || self.gc.is_closed(&self.view, place.1, version, policy.causal) {
+            if self.store_refusal(place).is_some() || self.gc.is_closed(&self.view, place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
             let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };

@@ -330,7 +330,7 @@ impl Node {
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let me = self.view.me;
-        let busy = self.store_refuses(self.view.place_of(&op.key));
+        let own_refusal = self.store_refusal(self.view.place_of(&op.key));
         let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
@@ -344,7 +344,7 @@ impl Node {
             if !op.is_already_applied() && !op.receipt.is_none_or(allowed) {
                 return self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
-            if !busy {
+            if own_refusal.is_none() {
                 op.start_allocating_dot();
             }
             Some(me)
@@ -367,8 +367,8 @@ impl Node {
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
             if owner != me {
                 self.send(step, owner, write_message(tag, write, ring_digest));
-            } else if busy {
-                refusal = Some(WriteOutcome::Refused(Refused::Busy));
+            } else if own_refusal.is_some() {
+                refusal = own_refusal.map(WriteOutcome::Refused);
             } else if is_resent && let Err(outcome) = self.admit_write(step, me, &write) {
                 refusal = Some(outcome);
             } else {

@@ -100,7 +100,8 @@ impl Ranking<'_> {
         let equal_us = twice_plus(measured.map(|one| one.expected_us).min().unwrap_or(0), EQUAL_MARGIN_US);
         self.candidates.sort_by_key(|one| {
             let delay_us = one.expected_us.max(equal_us);
-            (!one.is_linked, !one.is_alive, delay_us, one.node != view.me, !view.is_in_own_zone(one.node))
+            let is_rebuilt = view.state.rebuilds.running(one.node).is_some();
+            (!one.is_linked, !one.is_alive, is_rebuilt, delay_us, one.node != view.me, !view.is_in_own_zone(one.node))
         });
         self.candidates.into_iter().map(|one| one.node)
     }

@@ -4,7 +4,7 @@ use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::cluster::{Keyspace, Owners, State};
+use crate::cluster::{Duty, Keyspace, NodeStatus, Owners, State};
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -78,6 +78,16 @@ pub(crate) struct NodeView {
 }
 
 impl NodeView {
+    /// Whether the status of this process allows `duty`, apart from any partition.
+    pub(crate) const fn may(&self, duty: Duty) -> bool {
+        NodeStatus::of(self.incarnation).may(duty)
+    }
+
+    /// Whether the status of this process allows `duty` in `partition`.
+    pub(crate) fn may_in(&self, partition: PartitionId, duty: Duty) -> bool {
+        NodeStatus::of(self.incarnation).within(&self.state.rebuilds, self.me, partition).may(duty)
+    }
+
     /// The highest feature level that a peer's release supports. `None` until the peer reports it.
     pub(crate) fn level_of(&self, node: NodeId) -> Option<u32> {
         self.peers.get(&node)?.level

@@ -15,7 +15,7 @@ pub(crate) use offers::HeldOffer;
 use super::Subsystem;
 use super::scrub::Scrubber;
 use super::tombstone_gc::TombstoneGc;
-use crate::cluster::Keyspace;
+use crate::cluster::{Duty, Keyspace};
 use crate::model::id::{Epoch, Key, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
@@ -156,6 +156,9 @@ impl Acceptor {
         if !cx.view.keyspace(key.keyspace).is_ok_and(Keyspace::is_linearizable) {
             cx.stats.invalid_messages += 1;
             return Err(Vote::Refused(Refused::Damaged));
+        }
+        if !cx.view.may_in(cx.view.place_of(key).1, Duty::Count) {
+            return Err(Vote::Refused(Refused::Rebuilding));
         }
         let is_ready = self.load_promises(cx) && gc.knows_purged() && cx.view.state.has_living(cx.view.me);
         let is_full = self.prepares.len() >= cx.view.limits.disk_jobs_max;

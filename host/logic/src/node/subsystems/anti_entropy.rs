@@ -227,19 +227,6 @@ impl FullComparisons for AntiEntropy {
         pair: Pair,
         purpose: SyncPurpose,
         comparable: Option<Epoch>,
-    ) -> bool {
-        self.copy_and_compare(cx, pair, purpose, comparable, None)
-    }
-}
-
-impl AntiEntropy {
-    /// Like [`FullComparisons::start_full`]. With `copy`, first fetches all of the peer's records from there on.
-    pub(crate) fn copy_and_compare(
-        &mut self,
-        cx: &mut NodeContext<'_>,
-        pair: Pair,
-        purpose: SyncPurpose,
-        comparable: Option<Epoch>,
         copy: Option<CopyCursor>,
     ) -> bool {
         let shared = self.pairs.get(&pair).copied();

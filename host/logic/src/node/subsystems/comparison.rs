@@ -3,6 +3,7 @@
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
+use crate::replica::sync::CopyCursor;
 
 /// A partition, and the peer with which anti-entropy compares it.
 pub(crate) type Pair = (PartitionId, NodeId);
@@ -30,11 +31,13 @@ pub(crate) trait FullComparisons {
     /// Starts a comparison of all of a partition's records. Returns false if it can't start yet.
     ///
     /// `comparable` is the epoch up to which this node has purged the partition, or `None` while a purge is pending.
+    /// With `copy`, the comparison first fetches all of the peer's records from there on.
     fn start_full(
         &mut self,
         cx: &mut NodeContext<'_>,
         pair: Pair,
         purpose: SyncPurpose,
         comparable: Option<Epoch>,
+        copy: Option<CopyCursor>,
     ) -> bool;
 }

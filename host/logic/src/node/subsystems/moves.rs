@@ -2,7 +2,7 @@
 //!
 //! The node fetches a partition before it becomes an owner. It hands over and drops a partition after it stops being an
 //! owner. The node reports its progress through the cluster's epoch log. `docs/design/membership.md` explains why no
-//! write is lost.
+//! write is lost. An owner fetches the partitions that are in doubt after a rebuild in the same way.
 
 mod transfer;
 mod leave;
@@ -45,12 +45,15 @@ impl MoveProgress {
     }
 }
 
-/// A partition that this node gains.
+/// A partition that this node gains or rebuilds.
 #[derive(Debug)]
 struct Incoming {
     progress: MoveProgress,
-    /// The old owners from which this node has fetched the partition during the current ring change.
-    compared: BTreeSet<NodeId>,
+    /// The old owners from which this node has fetched the partition during the current ring change, each with whether
+    /// it was whole.
+    compared: BTreeMap<NodeId, bool>,
+    /// Whether the owner of the running comparison was whole when that began.
+    is_source_whole: bool,
     /// How far the copy has come that precedes the first comparison. `None` once it has ended, and if this node may
     /// have had most of the records before.
     copy: Option<CopyCursor>,
@@ -149,8 +152,10 @@ pub(crate) struct Moves {
     /// only after a flush. Otherwise it could restart in an earlier epoch after a power cut.
     durable: Epoch,
     flushing: bool,
-    /// The last disk job submitted before a ring change last started or ended. Once it has finished, so have all
-    /// earlier writes.
+    /// The epoch in which the latest rebuild of any member began.
+    rebuild_began: Epoch,
+    /// The last disk job submitted before a ring change last started or ended, or a rebuild began. Once it has
+    /// finished, so have all earlier writes.
     change_barrier: JobId,
     /// For each partition that this node owns in the current or next ring, the lowest replication factor that makes it
     /// an owner. For example, 3 if it is third in the owner list.
@@ -178,6 +183,7 @@ impl Default for Moves {
             unreported_drop: None,
             durable: Epoch(0),
             flushing: false,
+            rebuild_began: Epoch(0),
             change_barrier: JobId(0),
             owned: BTreeMap::new(),
             copies: BTreeMap::new(),
@@ -193,6 +199,12 @@ impl Default for Moves {
     }
 }
 
+/// Whether the running change waits for this node to fetch `partition`.
+fn gains(view: &NodeView, partition: PartitionId) -> bool {
+    let change = view.state.change.as_ref().filter(|change| change.closing.is_none());
+    change.and_then(|change| change.waits.get(&partition)).is_some_and(|waits| waits.contains(&view.me))
+}
+
 impl Moves {
     /// Whether this node is fetching the given partition from the given owner.
     pub(crate) fn is_fetching(&self, (partition, owner): Pair) -> bool {
@@ -204,7 +216,7 @@ impl Moves {
         self.owned.keys().copied().collect()
     }
 
-    /// Whether this node has finished all writes that it accepted before the current ring change began.
+    /// Whether this node has finished all writes that it accepted before the latest ring change or rebuild began.
     pub(crate) fn is_drained(&self, jobs: &Jobs) -> bool {
         jobs.have_ended_up_to(self.change_barrier)
     }
@@ -395,17 +407,17 @@ impl Subsystem for Moves {
             self.incoming.clear();
         }
         let state = &cx.view.state;
-        let gains = |partition: &PartitionId| {
-            let change = state.change.as_ref().filter(|change| change.closing.is_none());
-            let waits = change.and_then(|change| change.waits.get(partition));
-            waits.is_some_and(|waits| waits.contains(&cx.view.me))
-        };
-        self.incoming.retain(|partition, _| gains(partition));
-        for partition in state.partitions().filter(gains) {
+        if core::mem::replace(&mut self.rebuild_began, state.rebuilds.last_began()) < self.rebuild_began {
+            self.change_barrier = cx.serial.last_job();
+        }
+        let lacks =
+            |partition: &PartitionId| gains(cx.view, *partition) || state.rebuilds.doubts(cx.view.me, *partition);
+        self.incoming.retain(|partition, _| lacks(partition));
+        for partition in state.partitions().filter(lacks) {
             if !self.incoming.contains_key(&partition) {
-                let (progress, copy) =
-                    (MoveProgress::new(now), self.has_nothing_of(partition).then(CopyCursor::default));
-                self.incoming.insert(partition, Incoming { progress, compared: BTreeSet::new(), copy });
+                let (progress, compared) = (MoveProgress::new(now), BTreeMap::new());
+                let copy = self.has_nothing_of(partition).then(CopyCursor::default);
+                self.incoming.insert(partition, Incoming { progress, compared, is_source_whole: false, copy });
             }
         }
         let owned: BTreeMap<PartitionId, u8> =

@@ -19,7 +19,7 @@ use super::agenda::{self, Due};
 use super::comparison::FullComparisons;
 use super::moves::Moves;
 use super::scrub::Scrubber;
-use crate::cluster::{Entry, Watermark};
+use crate::cluster::{Duty, Entry, Watermark};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::{Clocks, Hlc, MonoUs};
@@ -414,7 +414,7 @@ impl TombstoneGc {
     /// Whether this node must now report that it has deleted the partitions that it no longer owns. Tombstone GC waits
     /// for this report, which is a `Rid` entry in the epoch log.
     fn is_rid_due(&self, view: &NodeView, moves: &Moves) -> bool {
-        self.leftover && view.state.change.is_none() && view.incarnation.0 != 0 && moves.stores_only_owned()
+        self.leftover && view.state.change.is_none() && view.may(Duty::Report) && moves.stores_only_owned()
     }
 
     /// Handles the outcome of a tombstone GC disk job.
@@ -479,7 +479,7 @@ impl Subsystem for TombstoneGc {
                 self.entered.pop_front();
             }
         }
-        if cx.view.incarnation.0 != 0 && self.granted.is_none() {
+        if cx.view.may(Duty::Report) && self.granted.is_none() {
             self.granted = Some(epoch);
         }
         let reported = cx.view.state.drained(cx.view.me);

@@ -31,8 +31,8 @@ pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &Scrub
             tracing::error!(
                 partition = partition.0,
                 bucket,
-                "the storage engine can't read these records, because one of its files is damaged. Replace this disk: \
-                 start a new node with an empty data directory and another id, and run `mks node replace`"
+                "the storage engine can't read these records, because one of its files is damaged. The store must \
+                 be rebuilt; `mks doctor` says if that waits for anything"
             );
         }
         (ScrubWork::Restore { key, record }, ScrubOutcome::Restored) => {

@@ -206,6 +206,7 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
                 record: record.encode(),
             },
         )),
+        WriteOutcome::DedupUnknown { known_ms } => written::Outcome::ReceiptsKnownMs(known_ms),
         WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
         WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
         WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
@@ -221,6 +222,7 @@ fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> 
             WriteOutcome::StoredAfter(KnownDelete { erases: written.cutoff != 0, at })
         }
         written::Outcome::Stored(_) => WriteOutcome::Stored,
+        written::Outcome::ReceiptsKnownMs(known_ms) => WriteOutcome::DedupUnknown { known_ms },
         written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
         written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
         written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
@@ -263,7 +265,7 @@ fn key_from_wire(key: Option<PeerKey>) -> Result<Key, Malformed> {
 }
 
 /// The wire code of each reason for which a replica refuses a request. The codes must not change between releases.
-const REFUSALS: [(Refused, u32); 14] = [
+const REFUSALS: [(Refused, u32); 15] = [
     (Refused::NotOwner, 1),
     (Refused::UnknownKeyspace, 2),
     (Refused::TimestampFromFuture, 3),
@@ -278,6 +280,7 @@ const REFUSALS: [(Refused, u32); 14] = [
     (Refused::Closed, 13),
     (Refused::RingMismatch, 14),
     (Refused::MemoryFull, 15),
+    (Refused::Rebuilding, 16),
 ];
 
 fn refused_to_wire(refused: Refused) -> u32 {
@@ -389,6 +392,7 @@ mod tests {
             WriteOutcome::StoredAfter(KnownDelete { erases: true, at: Hlc(7) }),
             WriteOutcome::StoredAfter(KnownDelete { erases: false, at: Hlc(7) }),
             WriteOutcome::Overruled,
+            WriteOutcome::DedupUnknown { known_ms: 9 },
             WriteOutcome::StaleTimestamp { latest: Hlc(9) },
             WriteOutcome::StaleEpoch { current: Epoch(9) },
         ];

@@ -11,6 +11,9 @@ pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
     let unreadable =
         |why| format!("the disk of this node returns corrupt data: a read has failed with {why}. Check the disk");
     let corrupt = corruption(&handle.view.load().scrub).or_else(|| store.damage.as_ref().map(unreadable));
+    let healed =
+        |why| format!("the store of this node was damaged, so the node has made a new one: {why}. Check the disk");
+    let corrupt = corrupt.or_else(|| handle.lifecycle.rebuilt_after.load_full().map(healed));
     let corrupt = corrupt.map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
     let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
     [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow].into_iter().flatten().collect()

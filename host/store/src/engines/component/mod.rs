@@ -34,6 +34,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+/// An empty file with this name tells a plugin to skip the damage in its other files.
+const DAMAGED_FILE: &str = "mks-damaged";
+
 /// A storage engine that runs as a plugin in the sandbox.
 pub(crate) struct Component {
     directory: PathBuf,
@@ -58,6 +61,9 @@ impl Component {
         } else if !directory.is_dir() {
             return Err(StoreError::Corrupt("the engine's directory is missing".into()));
         }
+        if mode == OpenMode::Damaged {
+            fs::write(directory.join(DAMAGED_FILE), []).map_err(unusable)?;
+        }
         let files = Arc::new(PluginDirectory::open(directory).map_err(unusable)?);
         let plugin = factory.start(Arc::clone(&files) as _, mode == OpenMode::Create)?;
         let plugin = Arc::new(SharedPlugin::new(name, plugin, files)?);
@@ -66,7 +72,7 @@ impl Component {
         let thread = failure.spawn("maintain", {
             let maintenance = Arc::clone(&maintenance);
             let space = SpaceMonitor::new(directory.to_owned(), reserve_bytes);
-            move || maintenance.run(&space)
+            move || if mode == OpenMode::Damaged { Ok(()) } else { maintenance.run(&space) }
         });
         let thread = thread.map_err(|e| StoreError::Io(format!("its maintenance thread can't be started: {e}")))?;
         Ok(Self { directory: directory.to_owned(), plugin, maintenance, thread: Some(thread), failure })

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+pub(super) const THREAD: &str = "compactor";
 /// Overdue runs at which level 0 is merged into level 1, if a long compaction keeps its usual, deeper target level
 /// busy.
 const RUNS_DIVERTED: usize = 2;

@@ -36,7 +36,7 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 const TRAILER: [u8; 4] = *b"FJL\x03";
 /// fjall reserves the highest bit of a sequence number.
-const SEQNO_MAX: u64 = u64::MAX >> 1;
+pub(super) const SEQNO_MAX: u64 = u64::MAX >> 1;
 const SEQNO_OFFSET: u64 = 5;
 const READ_BYTES: usize = 1 << 20;
 const PADDING_READ_BYTES: usize = 64 << 10;
@@ -149,6 +149,41 @@ fn content_end(file: &File, mut from: u64) -> io::Result<Option<u64>> {
         end = buffer[..read].iter().rposition(|&byte| byte != 0).map(|at| from + at as u64 + 1).or(end);
         from += read as u64;
     }
+}
+
+/// One write of a batch. A delete has no value.
+pub(super) struct Item<'a> {
+    pub(super) keyspace: u64,
+    pub(super) key: &'a [u8],
+    pub(super) value: Option<&'a [u8]>,
+}
+
+/// Returns the sequence number and the writes of each valid batch in the bytes of a damaged journal.
+pub(super) fn valid_batches(mut rest: &[u8]) -> impl Iterator<Item = (u64, impl Iterator<Item = Item<'_>>)> {
+    std::iter::from_fn(move || {
+        loop {
+            if let Ok(Some((bytes, seqno))) = read_batch(&mut &*rest) {
+                let batch;
+                (batch, rest) = rest.split_at(bytes as usize);
+                let mut items = &batch[13..];
+                return Some((seqno, std::iter::from_fn(move || take_item(&mut items))));
+            }
+            rest = &rest[rest.windows(TRAILER.len()).position(|bytes| bytes == TRAILER)? + TRAILER.len()..];
+        }
+    })
+}
+
+/// Removes the first write from the items of a valid batch.
+fn take_item<'a>(items: &mut &'a [u8]) -> Option<Item<'a>> {
+    let (&[ITEM, kind, _, keyspace @ .., k0, k1, _, _, _, _, s0, s1, s2, s3], rest) =
+        items.split_first_chunk::<21>()?
+    else {
+        return None;
+    };
+    let (key, rest) = rest.split_at(u16::from_le_bytes([k0, k1]).into());
+    let value;
+    (value, *items) = rest.split_at(u32::from_le_bytes([s0, s1, s2, s3]) as usize);
+    Some(Item { keyspace: u64::from_le_bytes(keyspace), key, value: (kind == 0).then_some(value) })
 }
 
 /// Reads one batch. Returns its length in bytes and its sequence number, or `None` if it is incomplete or invalid.

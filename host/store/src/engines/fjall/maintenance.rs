@@ -73,7 +73,7 @@ impl Maintenance {
                 io::Result::Ok(())
             })?,
             failure.spawn("trash", move || empty_trash(&directory, &tasks, &emptied))?,
-            failure.spawn("compactor", move || compactor::run(&database, &trees, &is_merging, &stopped))?,
+            failure.spawn(compactor::THREAD, move || compactor::run(&database, &trees, &is_merging, &stopped))?,
         ];
         let wake = Some(wake);
         let running = Some(running);

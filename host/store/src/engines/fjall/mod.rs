@@ -36,6 +36,9 @@ mod maintenance;
 mod filter;
 mod backlog;
 mod rewrite;
+mod remains;
+
+pub(crate) use remains::Remains;
 
 use super::effects::{Effects, collapse};
 use super::failure::BackgroundFailure;
@@ -292,7 +295,7 @@ fn io_error(e: &std::io::Error) -> StoreError {
 fn read_error(e: &fjall::Error) -> StoreError {
     match e {
         fjall::Error::Io(e) | fjall::Error::Storage(LsmError::Io(e)) => io_error(e),
-        fjall::Error::Poisoned => StoreError::Fatal("fjall stopped after a failed write or sync".into()),
+        fjall::Error::Poisoned => StoreError::Fatal("fjall stopped after a failed write, sync or compaction".into()),
         fjall::Error::Locked => StoreError::Io("another process has the lock of fjall".into()),
         damaged => StoreError::Corrupt(format!("{damaged:?}")),
     }
@@ -381,6 +384,15 @@ impl Engine for Fjall {
 
     fn check(&self) -> Result<(), StoreError> {
         self.failure.check()
+    }
+
+    fn background_failure(&self) -> Option<StoreError> {
+        let is_compactor = |failure: &StoreError| failure.to_string().contains(compactor::THREAD);
+        // fjall does not tell why one of its workers has failed.
+        let is_poisoned = matches!(self.database.persist(PersistMode::Buffer), Err(fjall::Error::Poisoned));
+        is_poisoned
+            .then(|| read_error(&fjall::Error::Poisoned))
+            .or_else(|| self.failure.check().err().filter(is_compactor))
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

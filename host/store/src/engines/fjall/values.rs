@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
@@ -48,7 +48,9 @@ pub(super) fn get(keyspace: &Keyspace, key: &[u8], seqno: SeqNo) -> lsm_tree::Re
     }
     let mut blob = vec![0; pointer.bytes as usize];
     pointer.read(keyspace, &mut blob)?;
-    let Some(value) = pointer.decode(keyspace, key, &blob) else {
+    // fjall fixes the compression of all blob files when it creates the keyspace.
+    let compression = keyspace.config.kv_separation_opts.as_ref().map(|separation| separation.compression);
+    let Some(value) = compression.and_then(|compression| pointer.decode(compression, key, &blob)) else {
         blob.insert(0, UNREADABLE);
         return Ok(Some(blob.into()));
     };
@@ -127,8 +129,15 @@ impl BlobPointer {
         file.read_exact_at(buffer, self.offset)
     }
 
+    /// Reads the value of `key` from the blob files in `directory`, without an open keyspace. `None` if it is damaged.
+    pub(super) fn read_from(self, directory: &Path, key: &[u8]) -> Option<Slice> {
+        let mut blob = vec![0; self.bytes as usize];
+        File::open(directory.join(self.file.to_string())).ok()?.read_exact_at(&mut blob, self.offset).ok()?;
+        self.decode(CompressionType::Lz4, key, &blob).or_else(|| self.decode(CompressionType::None, key, &blob))
+    }
+
     /// Returns the value in `blob`, or `None` if it is damaged or belongs to another key.
-    fn decode(self, keyspace: &Keyspace, key: &[u8], blob: &[u8]) -> Option<Slice> {
+    fn decode(self, compression: CompressionType, key: &[u8], blob: &[u8]) -> Option<Slice> {
         let stored = blob.get(HEADER_BYTES + key.len()..)?;
         let mut checksum = Xxh3Default::new();
         checksum.update(key);
@@ -139,8 +148,7 @@ impl BlobPointer {
         if !self.matches_length(blob) {
             tracing::warn!("the length of a value in a blob file is damaged; check the disk");
         }
-        // fjall fixes the compression of all blob files when it creates the keyspace.
-        let value = match keyspace.config.kv_separation_opts.as_ref()?.compression {
+        let value = match compression {
             CompressionType::None => Slice::new(stored),
             CompressionType::Lz4 => lz4_flex::block::decompress(stored, self.length as usize).ok()?.into(),
         };

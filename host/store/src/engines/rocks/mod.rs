@@ -59,8 +59,11 @@ impl Rocks {
     pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         // The replay of the WAL ends with a flush, which can start a merge before the first `follow_free_space`.
-        let is_paused = mode == OpenMode::Existing
-            && SpaceMonitor::new(directory.to_owned(), options.reserve_bytes).is_below_reserve();
+        let is_paused = match mode {
+            OpenMode::Create => false,
+            OpenMode::Existing => SpaceMonitor::new(directory.to_owned(), options.reserve_bytes).is_below_reserve(),
+            OpenMode::Damaged => true,
+        };
         let families = Table::ALL.map(|table| {
             let mut family = table_options(options, table, &cache);
             family.set_disable_auto_compactions(is_paused);
@@ -79,6 +82,15 @@ impl Rocks {
         })?;
         let paused = Mutex::new(if is_paused { Table::ALL.into() } else { Vec::new() });
         Ok(Self { database, directory: directory.to_owned(), paused })
+    }
+
+    /// Opens the links to a damaged database. If its list of files is unusable, RocksDB makes one from the files that it
+    /// can read. That list has no blob files.
+    pub(crate) fn open_damaged(options: &Options, directory: &Path) -> Result<Self, StoreError> {
+        Self::open(options, directory, OpenMode::Damaged).or_else(|_| {
+            DB::repair(&database_options(options, OpenMode::Damaged), directory).map_err(|e| read_error(&e))?;
+            Self::open(options, directory, OpenMode::Damaged)
+        })
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
@@ -110,18 +122,20 @@ impl Rocks {
 fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     // By default, RocksDB silently skips the lost records of a WAL file that was cut between two records.
     // `track_and_verify_wals` detects that.
+    let is_strict = mode != OpenMode::Damaged;
     let mut database = rocksdb::Options::default()
-        .get_options_from_string("track_and_verify_wals=true")
+        .get_options_from_string(format!("track_and_verify_wals={is_strict}"))
         .expect("RocksDB has had this option since 9.11");
     database.create_if_missing(mode == OpenMode::Create);
-    database.create_missing_column_families(mode == OpenMode::Create);
+    database.create_missing_column_families(mode != OpenMode::Existing);
     database.set_max_background_jobs(i32::try_from(options.workers.max(2)).unwrap_or(i32::MAX));
     database.set_max_open_files(FILES_MAX);
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
     // Replay the WAL up to the first invalid record. The store's own startup check detects if synced writes were lost.
-    database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    let recovery = if is_strict { DBRecoveryMode::PointInTime } else { DBRecoveryMode::SkipAnyCorruptedRecord };
+    database.set_wal_recovery_mode(recovery);
     // Detect a missing WAL file. Replay alone would not notice the gap, because all remaining records are valid.
-    database.set_track_and_verify_wals_in_manifest(true);
+    database.set_track_and_verify_wals_in_manifest(is_strict);
     database.set_bytes_per_sync(WRITE_BACK_BYTES);
     database.set_wal_bytes_per_sync(WRITE_BACK_BYTES);
     database.set_keep_log_file_num(INFO_LOGS_MAX);
@@ -214,6 +228,12 @@ impl Engine for Rocks {
     fn sync(&self) -> Result<(), StoreError> {
         let synced = self.database.flush_wal(true);
         synced.map_err(|e| StoreError::Fatal(format!("rocksdb could not sync its journal: {e}")))
+    }
+
+    fn background_failure(&self) -> Option<StoreError> {
+        // Each write returns the error of a failed flush or compaction.
+        let error = read_error(&self.database.write(WriteBatch::default()).err()?);
+        matches!(error, StoreError::Corrupt(_)).then_some(error)
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

@@ -9,7 +9,8 @@ use crate::sim_state::{Phase, SimState};
 use mks_logic::model::limits::Limits;
 
 /// Faults after which only anti-entropy can make the owners converge.
-const BEYOND_HINTS: [Fault; 17] = [
+const BEYOND_HINTS: [Fault; 18] = [
+    Fault::Damage,
     Fault::RegionCut,
     Fault::Regions,
     Fault::RegionLost,

@@ -7,6 +7,7 @@ pub(super) mod convergence;
 pub(super) mod handover;
 pub(super) mod moves;
 pub(super) mod offers;
+pub(super) mod rebuilds;
 pub(crate) mod regions;
 pub(super) mod scrub;
 pub(super) mod tombstone_gc;

@@ -112,7 +112,8 @@ impl Invariant for TombstoneGc {
             let stored = [machine.disk.record(&engine_key), machine.disk.synced_record(&engine_key)];
             stored.iter().any(|record| brings_back(sim, record, purged))
         };
-        if let Some(other) = members.find(holds) {
+        // A salvaged store is sifted before it serves.
+        if let Some(other) = members.find(|machine| machine.damage.salvage.is_none() && holds(machine)) {
             return Err(format!(
                 "{node} purges {purged:?} of {key:?}, and {} still holds what it supersedes",
                 other.id

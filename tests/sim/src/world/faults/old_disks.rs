@@ -1,13 +1,18 @@
 //! Copies a machine's disk, and later starts a process on that copy: in place of the node, or as a clone beside it.
 //!
-//! The process asks every peer that it can reach, as a real node does before it starts. Without a witness among them no
+//! The process asks every peer that it can reach, as a real node does before it starts. Some are far away. Without a witness among them no
 //! store can tell, so the simulator then leaves the copy off.
 
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
+use crate::rng::Rng;
 use crate::world::World;
-use mks_logic::cluster::DiskMark;
+use mks_logic::cluster::{DiskMark, WITNESS_WAIT_MS};
 use mks_logic::model::id::NodeId;
+
+/// The round trip of the longest supported link, and how many of them a first call takes.
+const ROUND_TRIP_MS_MAX: u64 = 500;
+const FIRST_CALL_ROUND_TRIPS: u64 = 4;
 
 impl World {
     /// Lets `by` remember the disk mark in a frame of `from`.
@@ -43,6 +48,8 @@ impl World {
             self.crash(id, false, lasts);
         }
         let shown = history.next(id.0.into(), number.into(), copy.fsyncs());
+        let is_hasty = self.sim.plan.mutation == Some(Mutation::SlowWitnessSkipped);
+        let wait_ms = if is_hasty { 700 } else { WITNESS_WAIT_MS };
         let mut has_witness = false;
         let mut is_refused = false;
         for peer in self.reachable_peers(id) {
@@ -52,7 +59,8 @@ impl World {
                 continue;
             }
             has_witness |= marks.heard.get(&id).is_some_and(|fsyncs| *fsyncs > copy.fsyncs());
-            is_refused |= marks.witness.is_old_copy(id, &shown);
+            let round_trip_ms = Rng::new(self.sim.plan.seed ^ number, peer.0).below(ROUND_TRIP_MS_MAX + 1);
+            is_refused |= FIRST_CALL_ROUND_TRIPS * round_trip_ms <= wait_ms && marks.witness.is_old_copy(id, &shown);
         }
         if has_witness != is_refused {
             self.violate("witnesses", format!("a copy of {id} has a witness: {has_witness}, is refused: {is_refused}"));

@@ -2,7 +2,6 @@
 //! with full scans, and with the copies of watching clients.
 
 use crate::clients::lists;
-use crate::fault::Fault;
 use crate::history::{Action, Event, Observed, TimeUs};
 use crate::invariants::Verdict;
 use crate::invariants::consistency::filters::{self, Contents};
@@ -115,7 +114,7 @@ impl World {
     pub(super) fn check_filtered_copy(&mut self, node: NodeId, span: &Span, copy: &[Listed], caught_up_us: TimeUs) {
         let plan = &self.sim.plan;
         // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
-        let may_lose_writes = plan.loses_power() || plan.moves() || plan.faults.has(Fault::BitFlip);
+        let may_lose_writes = plan.loses_power() || plan.moves() || plan.corrupts_disks();
         let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
         if verdict.is_ok() && !may_lose_writes && self.can_compare_scans() {
             verdict = self.compare_copy(node, span, &filters::contents(copy));

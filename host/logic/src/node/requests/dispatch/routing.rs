@@ -1,7 +1,7 @@
 //! Chooses the node that coordinates a request.
 
 use super::Route;
-use crate::cluster::MemberState;
+use crate::cluster::{Duty, MemberState};
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::node::requests::plugin::EarlierAttempt;
 use crate::node::{Node, Step, Waiter};
@@ -78,7 +78,8 @@ impl Node {
         }
     }
 
-    /// A causal write waits for its coordinator's own disk. So an owner with a slow disk hands it to another one.
+    /// A causal write waits for its coordinator's own disk. So an owner hands it to another one if that disk is
+    /// slow, or in doubt.
     fn route_causal(
         &self,
         step: &Step<'_>,
@@ -90,7 +91,8 @@ impl Node {
         let is_slow = self.view.has_slow_disk(step.now.mono_us, owners.read, request.quorum.unwrap_or(owners.w[0]));
         // A node of an older release would try the next owner, and send the retry of a put to this one again.
         let may_refuse = request.request_id.is_none() || self.is_typed_write(request);
-        if !is_forwarded && (is_slow || self.handed_over_to(request).is_some()) {
+        let is_in_doubt = !self.view.may_in(place.1, Duty::Count) && owners.read.len() > 1;
+        if !is_forwarded && (is_slow || is_in_doubt || self.handed_over_to(request).is_some()) {
             Ok(Route::Forward(place))
         } else if is_slow && may_refuse && self.view.is_disk_stalled() {
             Err(OpError::NoDot { refused: "its disk is stalled".into() })

@@ -5,7 +5,7 @@
 //! that do not own the key. The coordinator may be a fallback node too. A hint stored on an owner never counts towards
 //! the quorum, because that owner would count twice.
 
-use crate::cluster::MemberState;
+use crate::cluster::{Duty, MemberState};
 use crate::coordinator::quorum::{FALLBACKS_MAX, OWNERS_MAX, Spread};
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
@@ -128,7 +128,7 @@ impl Node {
             self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current: self.view.state.epoch });
             return;
         }
-        if self.view.incarnation.0 == 0 {
+        if !self.view.may(Duty::TakeRepairs) {
             // Refuse hints until this node's start is in the epoch log. Only then does it know which hints are too old
             // for tombstone GC.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));

@@ -188,7 +188,8 @@ impl Hints {
             | WriteOutcome::Overruled
             | WriteOutcome::DotAllocated(_)
             | WriteOutcome::Applied { .. }
-            | WriteOutcome::DedupAnswer(_) => {
+            | WriteOutcome::DedupAnswer(_)
+            | WriteOutcome::DedupUnknown { .. } => {
                 queue.finished.push(kept);
                 cx.stats.hints_replayed += 1;
                 cx.stats.repairs[Cause::Hint as usize] += 1;

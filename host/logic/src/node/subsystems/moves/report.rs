@@ -1,7 +1,7 @@
 //! Reports the progress of partition moves: to operators, and to the cluster through the epoch log.
 
-use super::{JobPurpose, MoveProgress, Moves};
-use crate::cluster::Entry;
+use super::{JobPurpose, MoveProgress, Moves, gains};
+use crate::cluster::{Duty, Entry, RebuildChange};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
@@ -21,13 +21,10 @@ impl Moves {
             Moving { partition, way, phase, compared, needed, records, bytes, error }
         };
         let incoming = self.incoming.iter().map(|(partition, one)| {
-            let groups = Self::sources(view, *partition).into_iter();
-            let of = |(owners, needed): (Vec<NodeId>, usize)| {
-                (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
-            };
+            let groups = one.sources(view, *partition).into_iter().map(|table| (table.compared, table.needed));
             // Keyspaces are grouped by replication factor, and each group moves separately. Report the progress of the
             // group that has the most old owners left to fetch from.
-            let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
+            let worst = groups.max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, MoveDirection::In, &one.progress, worst.0, worst.1)
         });
         let outgoing = self.outgoing.iter().map(|(partition, one)| {
@@ -68,19 +65,31 @@ impl Moves {
     pub(super) fn entries_due(&self, view: &NodeView, has_hints: bool) -> impl Iterator<Item = Entry> + use<> {
         let drop = self.unreported_drop.filter(|epoch| *epoch <= self.durable);
         let drops = drop.map(|epoch| Entry::DropsApplied { node: view.me, epoch });
-        drops.into_iter().chain(self.change_entry(view, has_hints))
+        drops.into_iter().chain(self.change_entry(view, has_hints)).chain(self.rebuild_entry(view))
+    }
+
+    /// The partitions that this node has fetched and flushed.
+    fn held(&self) -> impl Iterator<Item = PartitionId> {
+        self.incoming.iter().filter(|(_, one)| one.progress.phase == Phase::Held).map(|(partition, _)| *partition)
+    }
+
+    fn rebuild_entry(&self, view: &NodeView) -> Option<Entry> {
+        let rebuild = view.state.rebuilds.running(view.me).filter(|_| view.may(Duty::Report))?;
+        let partitions: Vec<PartitionId> = self.held().filter(|partition| rebuild.waits.contains(partition)).collect();
+        let is_due = !partitions.is_empty();
+        is_due
+            .then_some(Entry::Rebuild { change: RebuildChange::Fetched { node: view.me, id: rebuild.id, partitions } })
     }
 
     fn change_entry(&self, view: &NodeView, has_hints: bool) -> Option<Entry> {
         let me = view.me;
-        view.state.members.get(&me).filter(|_| view.incarnation.0 != 0)?;
+        view.state.members.get(&me).filter(|_| view.may(Duty::Report))?;
         if let Some(change) = &view.state.change {
             if let Some(closing) = change.closing {
                 let is_due = !change.seen.contains(&me) && self.durable >= closing;
                 return is_due.then_some(Entry::Seen { change: change.id, node: me });
             }
-            let held = self.incoming.iter().filter(|(_, one)| one.progress.phase == Phase::Held);
-            let partitions: Vec<PartitionId> = held.map(|(partition, _)| *partition).collect();
+            let partitions: Vec<PartitionId> = self.held().filter(|partition| gains(view, *partition)).collect();
             return (!partitions.is_empty()).then_some(Entry::Hold { change: change.id, node: me, partitions });
         }
         let leaves = self.is_departing(view) && self.has_handed_over();

@@ -1,6 +1,6 @@
 //! Transfers the records of a moving partition: fetches them from old owners, or hands them over to new ones.
 
-use super::{JobPurpose, MoveNeighbors, Moves};
+use super::{Incoming, JobPurpose, MoveNeighbors, Moves};
 use crate::cluster::Tables;
 use crate::model::id::{NodeId, PartitionId};
 use crate::node::shared::context::NodeContext;
@@ -13,26 +13,38 @@ use crate::replica::sync::{End, Session};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-impl Moves {
-    /// For each table from which this node fetches a partition, returns the old owners and how many of them it needs.
-    /// That is normally N - W + 1, enough to overlap every write quorum.
-    pub(super) fn sources(view: &NodeView, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
+/// How far a partition was fetched from the old owners of one table.
+pub(super) struct Sources {
+    pub(super) compared: usize,
+    pub(super) needed: usize,
+    /// The owners that were not compared yet.
+    open: Vec<NodeId>,
+}
+
+impl Incoming {
+    /// The progress in each table from which this node fetches the partition. It needs N - W + 1 whole owners, enough
+    /// to overlap every write quorum. Without that many it needs all that live, so two rebuilds wait for neither.
+    pub(super) fn sources(&self, view: &NodeView, partition: PartitionId) -> Vec<Sources> {
         let mut least: BTreeMap<&[NodeId], u8> = BTreeMap::new();
         for Tables { old, now, .. } in view.state.source_tables(view.me, partition) {
             let w = least.entry(old).or_insert(now.w);
             *w = (*w).min(now.w);
         }
         let group = |(old, w): (&[NodeId], u8)| {
-            let others = old.iter().copied().filter(|owner| *owner != view.me);
-            let owners: Vec<NodeId> = others.filter(|owner| view.state.has_living(*owner)).collect();
-            // A new owner must fetch the partition from N - W + 1 old owners. When the replication factor changes, this
-            // node may itself be an old owner. Its own copy then counts as one of them.
-            let needed = old.len() + 1 - usize::from(w) - usize::from(old.contains(&view.me));
-            (owners.clone(), needed.min(owners.len()))
+            let others = old.iter().copied().filter(|owner| *owner != view.me && view.state.has_living(*owner));
+            let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(|owner| self.compared.contains_key(owner));
+            // When the replication factor changes, this node may itself be an old owner, whose copy counts.
+            let counts_itself = old.contains(&view.me) && !view.state.rebuilds.doubts(view.me, partition);
+            let needed = old.len() + 1 - usize::from(w) - usize::from(counts_itself);
+            let needed = needed.min(done.len() + open.len());
+            let whole = done.iter().filter(|owner| self.compared[*owner]).count();
+            Sources { compared: if open.is_empty() { needed } else { whole.min(needed) }, needed, open }
         };
         least.into_iter().map(group).collect()
     }
+}
 
+impl Moves {
     /// Returns the owners to hand a partition over to, for the replication factor `copies`. Also returns how many must
     /// receive it before this node may delete its copy.
     pub(super) fn targets(view: &NodeView, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
@@ -48,7 +60,7 @@ impl Moves {
         (owners, usize::from(w.unwrap_or(0)))
     }
 
-    /// Fetches a partition that this node gains, by running anti-entropy with one old owner per call. Once the node has
+    /// Fetches a partition by running anti-entropy with one old owner per call. Once the node has
     /// synced with enough old owners to overlap every write quorum, flushes the fetched records to disk.
     pub(super) fn fetch(
         &mut self,
@@ -61,13 +73,8 @@ impl Moves {
             self.postpone(cx.view, now, partition, MoveDirection::In, None);
             return;
         };
-        let mut missing = Vec::new();
-        for (owners, needed) in Self::sources(cx.view, partition) {
-            let (done, open): (Vec<NodeId>, Vec<NodeId>) = owners.iter().partition(|o| one.compared.contains(o));
-            if done.len() < needed {
-                missing.extend(open);
-            }
-        }
+        let short = one.sources(cx.view, partition).into_iter().filter(|table| table.compared < table.needed);
+        let mut missing: Vec<NodeId> = short.flat_map(|table| table.open).collect();
         if missing.is_empty() {
             if !neighbors.store_inherited_promises(cx) {
                 return self.postpone(cx.view, now, partition, MoveDirection::In, None);
@@ -129,6 +136,9 @@ impl Moves {
         let copy = self.incoming.get(&partition).filter(|_| way == MoveDirection::In).and_then(|one| one.copy.clone());
         for node in nodes {
             if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose, copy.clone()) {
+                if let Some(one) = self.incoming.get_mut(&partition).filter(|_| way == MoveDirection::In) {
+                    one.is_source_whole = cx.view.state.is_whole(node, partition);
+                }
                 return self.set_phase(way, partition, Phase::Comparing(node));
             }
         }
@@ -167,7 +177,7 @@ impl Moves {
                 match purpose {
                     SyncPurpose::Fetch => {
                         if let Some(one) = self.incoming.get_mut(&partition) {
-                            one.compared.insert(node);
+                            one.compared.insert(node, one.is_source_whole);
                         }
                     }
                     // `node` has received all keyspaces with a replication factor of `copies` or more, so mark it as

@@ -112,8 +112,9 @@ impl Scrubber {
                 fetch.is_reliable |= serves_reads;
                 fetch.found.push(record);
             }
-            // The responding owner's copy of the record is damaged too. Stop waiting for a copy from that owner.
-            ReadOutcome::Refused(Refused::DamagedRecord) => {
+            // The responding owner's copy of the record is damaged too, or its rebuild waits for this repair. The
+            // comparison that follows a repair brings what that owner has.
+            ReadOutcome::Refused(Refused::DamagedRecord | Refused::Rebuilding) => {
                 fetch.is_reliable |= serves_reads;
                 fetch.unanswered.remove(&from);
             }

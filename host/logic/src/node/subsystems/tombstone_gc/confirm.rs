@@ -82,7 +82,8 @@ impl TombstoneGc {
         let me = view.me;
         let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
         let is_alone = state.leftovers(partition).next().is_none();
-        is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
+        let closed = state.closed().epoch;
+        is_mine && is_alone && state.confirmed(partition, me) < closed && state.may_confirm(me, partition, closed)
     }
 
     /// Restarts the comparison of a partition with all its other owners, after a pause. Tombstone GC waits for this
@@ -156,7 +157,7 @@ impl TombstoneGc {
         if one.compared.is_empty() {
             one.closed = closed;
         }
-        if !may || one.closed <= before {
+        if !may || one.closed <= before || !cx.view.state.may_confirm(cx.view.me, partition, one.closed) {
             one.closed = Epoch(0);
             one.compared.clear();
             return self.confirm_postpone(cx.view, now, partition, true);
@@ -180,7 +181,7 @@ impl TombstoneGc {
         let closed = one.closed;
         one.phase = ConfirmPhase::Comparing(node);
         let comparable = self.comparable_epoch(cx.view, partition);
-        if !neighbors.anti_entropy.start_full(cx, (partition, node), SyncPurpose::Gc(closed), comparable) {
+        if !neighbors.anti_entropy.start_full(cx, (partition, node), SyncPurpose::Gc(closed), comparable, None) {
             // Retry later. Anti-entropy is busy, for example with another comparison of the same partition and owner.
             self.confirm_postpone(cx.view, now, partition, true);
         }

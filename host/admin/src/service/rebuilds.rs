@@ -1,0 +1,39 @@
+//! Requests the rebuild of a member, and lists the rebuilds that have not ended.
+
+use super::AdminService;
+use super::rights::signer_and_message;
+use mks_format::fault::Fault;
+use mks_logic::cluster::{Entry, RebuildChange, State};
+use mks_logic::model::id::NodeId;
+use mks_proto::v1::{NodeRebuild, RebuildAction, RebuildNodeRequest, RebuildNodeResponse};
+use tonic::Request;
+
+impl AdminService {
+    pub(super) async fn rebuild(&self, request: Request<RebuildNodeRequest>) -> Result<RebuildNodeResponse, Fault> {
+        let (sign, RebuildNodeRequest { node, action }) = signer_and_message(request);
+        let node = NodeId(node);
+        let change = match RebuildAction::try_from(action) {
+            Ok(RebuildAction::Unspecified) => RebuildChange::Request { node },
+            Ok(RebuildAction::Cancel) => RebuildChange::Cancel { node },
+            Ok(RebuildAction::AcceptLoss) => RebuildChange::AcceptLoss { node },
+            Err(_) => return Err(Fault::invalid(format!("this node does not know the action {action}"))),
+        };
+        // A member of an earlier release could not decode the entry.
+        self.committed_state().check_can_rebuild()?;
+        self.propose(sign(Entry::Rebuild { change })?).await?;
+        Ok(RebuildNodeResponse { epoch: self.committed_state().epoch.0 })
+    }
+}
+
+pub(super) fn progress(state: &State) -> Vec<NodeRebuild> {
+    let rebuilds = &state.rebuilds;
+    let describe = |node: &NodeId| {
+        let (state, partitions, left) = match rebuilds.running(*node) {
+            _ if rebuilds.turns.contains(node) => ("copying", 0, 0),
+            _ if rebuilds.requested.contains(node) => ("requested", 0, 0),
+            running => running.map(|rebuild| ("fetching", rebuild.partitions, rebuild.waits.len() as u32))?,
+        };
+        Some(NodeRebuild { node: node.0, state: state.into(), partitions, left })
+    };
+    state.members.keys().filter_map(describe).collect()
+}

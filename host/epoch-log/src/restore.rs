@@ -1,0 +1,142 @@
+//! Gives a node that has lost its epoch log an identity, a state and a vote again, before Raft starts.
+//!
+//! The node may have acknowledged entries that it no longer has. It must not help to elect a leader that lacks them. So
+//! it needs a bound on what it has acknowledged: from the leader, or else from its own file with the vote.
+
+use super::codec::{decode, encode};
+use super::identity::Identity;
+use super::member_file;
+use super::options::{Options, StartError};
+use super::storage::{Acknowledged, AppliedState, LogId, Vote, replace_all};
+use super::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+/// How long a node asks for the leader's word before it relies on its own file, which an old copy has too.
+const LEADER_WAIT: Duration = Duration::from_secs(8);
+const ANSWER_WAIT: Duration = Duration::from_secs(12);
+const PAUSE: Duration = Duration::from_millis(300);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// How many entries the only voter assumes to be lost, if its file with the vote is lost too.
+const LOST_ENTRIES_MAX: u64 = 1_000;
+
+/// Replaces the epoch log in the store. Returns the last entry that this node may have acknowledged.
+pub(super) async fn restore(options: &Options) -> Result<Option<LogId>, StartError> {
+    let node = options.node;
+    let known = options.directory.as_deref().and_then(member_file::read);
+    if let Some((identity, _)) = known.as_ref().filter(|(identity, _)| identity.node != node) {
+        return Err(StartError::OtherNode { directory_of: identity.node, node });
+    }
+    let own_vote = options.directory.as_deref().and_then(Acknowledged::read).filter(|_| known.is_some());
+    let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, applied)| &*applied.state));
+    addresses.remove(&options.addresses.peer);
+    let known = known.map(|(_, applied)| applied);
+    let cluster = known.as_ref().map(|known| known.state.cluster);
+    let alone = known.and_then(|known| without_leader(node, known, own_vote));
+    let (applied, acknowledged) = match alone {
+        None if addresses.is_empty() => return Err(StartError::NoCluster),
+        None => ask_leader(options, addresses, cluster).await?,
+        Some(alone) if addresses.is_empty() => alone,
+        Some(alone) => timeout(LEADER_WAIT, ask_leader(options, addresses, cluster)).await.unwrap_or(Ok(alone))?,
+    };
+    let Acknowledged { vote, last_log } = acknowledged.merged(own_vote.unwrap_or_default());
+    // With a committed vote for itself, the node would go on as the leader of that term.
+    replace_all(options.store.as_ref(), &applied, Vote { committed: false, ..vote })?;
+    let directory = applied.state.members.get(&node).map_or(0, |member| member.directory);
+    Identity { node, directory, cluster: applied.state.cluster, founder: false }.save(options.store.as_ref())?;
+    Ok(last_log)
+}
+
+fn peers(node: NodeId, seeds: &[String], state: Option<&State>) -> BTreeSet<String> {
+    let members = state.into_iter().flat_map(|state| state.members.iter());
+    let members = members.filter(|(other, _)| **other != node).map(|(_, member)| &member.addresses.peer);
+    members.chain(seeds).filter(|address| !address.is_empty()).cloned().collect()
+}
+
+/// What a node can start from without a leader. The only voter gives up the entries that it has lost.
+fn without_leader(
+    node: NodeId,
+    mut known: AppliedState,
+    acknowledged: Option<Acknowledged>,
+) -> Option<(AppliedState, Acknowledged)> {
+    let applied = known.applied?;
+    if !known.membership.voter_ids().eq([node.0]) || acknowledged.is_some_and(|own| own.last_log <= known.applied) {
+        return Some((known, acknowledged?));
+    }
+    let last = acknowledged
+        .and_then(|own| own.last_log)
+        .unwrap_or(LogId { index: applied.index + LOST_ENTRIES_MAX, ..applied });
+    let lost = last.index.saturating_sub(applied.index);
+    warn!("this node is the only voter, and may have lost its latest changes of the configuration. See `mks epoch`");
+    Arc::make_mut(&mut known.state).skip_lost_entries(node, lost);
+    // No learner has an entry with this index, so each gets a snapshot.
+    known.applied = Some(LogId { index: last.index + 1, ..last });
+    let acknowledged = Acknowledged { vote: Vote::new(last.leader_id.term + lost, node.0), last_log: known.applied };
+    Some((known, acknowledged))
+}
+
+/// Asks until a node of `cluster` gives a permit.
+async fn ask_leader(
+    options: &Options,
+    mut addresses: BTreeSet<String>,
+    cluster: Option<u128>,
+) -> Result<(AppliedState, Acknowledged), StartError> {
+    let request = RebuildCall::Permit(options.node);
+    let ask = async |address: String, pause| {
+        sleep(pause).await;
+        (call(options.wire.as_ref(), &address, request, ANSWER_WAIT).await, address)
+    };
+    let mut answers: FuturesUnordered<_> =
+        addresses.iter().map(|address| ask(address.clone(), Duration::ZERO)).collect();
+    let mut reported = Instant::now();
+    loop {
+        let (answer, address) = answers.next().await.ok_or(StartError::NoCluster)?;
+        let why = match answer {
+            Ok(Permit::Given { state, acknowledged }) => {
+                let applied = AppliedState::decode(&state).map_err(|error| StartError::Raft(error.to_string()))?;
+                return match (cluster, applied.state.cluster) {
+                    (Some(ours), theirs) if ours != theirs => Err(StartError::OtherCluster { address, ours, theirs }),
+                    _ => Ok((applied, acknowledged)),
+                };
+            }
+            Ok(Permit::Refused(reason)) => return Err(StartError::NoRebuild(reason)),
+            Ok(Permit::Later { leader }) => {
+                let new = leader.filter(|leader| addresses.insert(leader.clone()));
+                answers.extend(new.map(|leader| ask(leader, Duration::ZERO)));
+                format!("{address} is no leader with a majority")
+            }
+            Err(why) => why,
+        };
+        if reported.elapsed() >= REPORT_EVERY {
+            reported = Instant::now();
+            info!("this node has lost its epoch log, and waits for a majority of the other voters: {why}");
+        }
+        answers.push(ask(address, PAUSE));
+    }
+}
+
+/// Whether one of the `seeds` or of the members in `state` knows that an operator has asked to rebuild `node`.
+pub async fn is_rebuild_requested(wire: &dyn Wire, node: NodeId, seeds: &[String], state: Option<&State>) -> bool {
+    let addresses = peers(node, seeds, state);
+    let ask = |address| call(wire, address, RebuildCall::IsRequested(node), PROBE_WAIT);
+    join_all(addresses.iter().map(String::as_str).map(ask)).await.contains(&Ok(true))
+}
+
+async fn call<A: DeserializeOwned>(
+    wire: &dyn Wire,
+    address: &str,
+    request: RebuildCall,
+    limit: Duration,
+) -> Result<A, String> {
+    let body = encode("control message", &request).map_err(|error| error.to_string())?;
+    let answer = wire.call(address, Kind::Rebuild, body, limit).await.map_err(|error| format!("{address}: {error}"))?;
+    decode("control answer", &answer).map_err(|error| error.to_string())
+}

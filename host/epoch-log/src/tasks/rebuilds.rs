@@ -1,0 +1,84 @@
+//! Prepares this node for the loss of its store, and lets another node return after such a loss.
+
+use super::addresses::still_runs;
+use super::admission::is_granted;
+use crate::codec::CodecError;
+use crate::shared::SharedLog;
+use crate::storage::Acknowledged;
+use crate::wire::Permit;
+use mks_logic::cluster::{Entry, RebuildChange, Refusal};
+use mks_logic::model::id::NodeId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The shortest time between two writes of the member's files, and the pause after a failure.
+const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// Keeps the files with the identity and the cluster state up to date, until the task is aborted.
+pub(crate) async fn keep_member_file(core: Arc<SharedLog>) {
+    let mut metrics = core.raft.metrics();
+    let mut saved = None;
+    loop {
+        let applied = metrics.borrow_and_update().last_applied;
+        if applied == saved {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        } else if save_member_file(&core).await {
+            saved = applied;
+            sleep(PAUSE).await;
+        } else {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// Returns false if the files can't be written. A process that is not admitted leaves them as they are.
+pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
+    let (identity, applied) = (core.identity(), core.machine.latest());
+    let Some(file) = core.member_file.clone().filter(|_| is_granted(core, &applied.state)) else { return true };
+    let written = tokio::task::spawn_blocking(move || file.write(&identity, &applied)).await;
+    let Ok(Err(error)) = written else { return true };
+    tracing::debug!(%error, "the cluster state has no current copy outside the store");
+    false
+}
+
+/// Tells `node`, which has lost its epoch log, what it can have acknowledged.
+///
+/// This node knows that if it commits an entry without `node`, after every election in which `node` has voted is over.
+/// One of two voters knows it at once, because nothing was decided without it.
+pub(crate) async fn permit(core: &SharedLog, node: NodeId) -> Result<Permit, CodecError> {
+    let later = || Permit::Later { leader: core.leader_address().map(|(_, address)| address) };
+    let pair = [BTreeSet::from([core.options.node.0, node.0])];
+    let is_pair = *core.membership().membership().get_joint_config() == pair && core.owed <= core.last_log();
+    if node == core.options.node || !is_pair && !core.is_leader() {
+        return Ok(later());
+    }
+    let state = core.state.borrow().clone();
+    let Some(member) = state.members.get(&node) else {
+        let unknown = format!("{node} is no member of this cluster, so it can't be rebuilt. Empty its data directory");
+        let is_removed = state.removed.contains_key(&node);
+        return Ok(Permit::Refused(if is_removed { Refusal::Removed { node }.to_string() } else { unknown }));
+    };
+    if let Err(refusal) = state.check_can_rebuild() {
+        return Ok(Permit::Refused(refusal.to_string()));
+    }
+    let elections = sleep(Duration::from_millis(core.options.timing.election_ms));
+    if tokio::join!(still_runs(core, member), elections).0 {
+        let address = &member.addresses.peer;
+        return Ok(Permit::Refused(format!("{node} still runs at {address}, so this process can't take its place")));
+    }
+    if !is_pair {
+        match core.write(Entry::Rebuild { change: RebuildChange::TakeTurn { node, is_stuck: true } }).await {
+            Ok((Ok(_), _)) => {}
+            Ok((Err(refusal), _)) => return Ok(Permit::Refused(refusal.to_string())),
+            Err(_) => return Ok(later()),
+        }
+    }
+    let applied = core.machine.latest();
+    let acknowledged = Acknowledged { vote: core.stored_vote(), last_log: core.last_log().max(applied.applied) };
+    Ok(Permit::Given { state: applied.encode()?, acknowledged })
+}

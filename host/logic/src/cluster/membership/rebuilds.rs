@@ -1,0 +1,276 @@
+//! The replicated state of rebuilds: which member may have forgotten which partitions, and what may be lost for good.
+//!
+//! A member whose store is damaged copies what is readable into a new store. It then reports the rest with
+//! [`RebuildChange::Begin`], and fetches it as in a move. `docs/design/rebuilds.md` explains why no write is missed.
+
+use super::tables::Tables;
+use crate::cluster::{Applied, REBUILD_LEVEL, Refusal, State};
+use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// What a new store lacks of the damaged one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RebuildScope {
+    /// Only records of these partitions.
+    Partitions(BTreeSet<PartitionId>),
+    /// Any record, promise and receipt, and the node's part of the epoch log.
+    Everything,
+}
+
+/// A step of a rebuild, as an entry of the epoch log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RebuildChange {
+    /// An operator asks for a rebuild. The member may then also return with an empty or an outdated disk.
+    Request { node: NodeId },
+    /// An operator takes a request back.
+    Cancel { node: NodeId },
+    /// A running member asks whether it may stop to rebuild. It may not while another one is rebuilt, unless that one
+    /// `is_stuck`: it may be waiting for this member's damaged records.
+    TakeTurn { node: NodeId, is_stuck: bool },
+    /// The admitted process `boot_id` has a new store. `at_ms` is its wall clock.
+    Begin { node: NodeId, boot_id: u128, scope: RebuildScope, at_ms: u64 },
+    /// The member has fetched these partitions for the rebuild `id`.
+    Fetched { node: NodeId, id: u128, partitions: Vec<PartitionId> },
+    /// An operator accepts what may have been lost with the member's damaged store, which it may then delete.
+    AcceptLoss { node: NodeId },
+}
+
+/// The latest rebuild of a member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The boot id of the process that has begun it.
+    pub id: u128,
+    pub began: Epoch,
+    /// When the member last lost its receipts, by its own clock. Zero if it never has.
+    pub receipts_lost_ms: u64,
+    /// The number of partitions that were in doubt at the beginning.
+    pub partitions: u32,
+    /// The partitions that are still in doubt. The rebuild has ended when none is left.
+    pub waits: BTreeSet<PartitionId>,
+}
+
+/// Partitions of a keyspace in which a whole write quorum may have forgotten an acknowledged write.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Loss {
+    pub partitions: BTreeSet<PartitionId>,
+    /// The rebuilt owners. Each keeps its damaged store until an operator accepts the loss.
+    pub nodes: BTreeSet<NodeId>,
+    /// The epoch of the latest addition.
+    pub epoch: Epoch,
+}
+
+/// The rebuilds of all members.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Rebuilds {
+    pub latest: BTreeMap<NodeId, Rebuild>,
+    /// The members for which an operator has asked, until they begin.
+    pub requested: BTreeSet<NodeId>,
+    /// The members that are stopping, or copying their stores.
+    pub turns: BTreeSet<NodeId>,
+    pub losses: BTreeMap<KeyspaceId, Loss>,
+}
+
+impl Rebuilds {
+    /// Whether `node` may have forgotten writes or promises of `partition`.
+    #[must_use]
+    pub fn doubts(&self, node: NodeId, partition: PartitionId) -> bool {
+        self.latest.get(&node).is_some_and(|rebuild| rebuild.waits.contains(&partition))
+    }
+
+    /// The rebuild of `node`, unless it has ended.
+    #[must_use]
+    pub fn running(&self, node: NodeId) -> Option<&Rebuild> {
+        self.latest.get(&node).filter(|rebuild| !rebuild.waits.is_empty())
+    }
+
+    /// Whether `id` is the latest rebuild of `node`.
+    #[must_use]
+    pub fn has_begun(&self, node: NodeId, id: u128) -> bool {
+        self.latest.get(&node).is_some_and(|rebuild| rebuild.id == id)
+    }
+
+    /// The members other than `node` that have their turn, or fetch.
+    pub fn others_at_work(&self, node: NodeId) -> impl Iterator<Item = NodeId> + '_ {
+        let fetching = self.latest.keys().filter(|other| self.running(**other).is_some());
+        self.turns.iter().chain(fetching).copied().filter(move |other| *other != node)
+    }
+
+    /// Whether the damaged store of `node` may hold the last copy of a write.
+    #[must_use]
+    pub fn needs_damaged_store(&self, node: NodeId) -> bool {
+        self.running(node).is_some() || self.losses.values().any(|loss| loss.nodes.contains(&node))
+    }
+
+    /// The epoch in which the latest rebuild of any member began.
+    #[must_use]
+    pub fn last_began(&self) -> Epoch {
+        self.latest.values().map(|rebuild| rebuild.began).max().unwrap_or_default()
+    }
+}
+
+impl RebuildChange {
+    pub(in crate::cluster) fn history_text(&self, is_new_epoch: bool) -> Option<String> {
+        match self {
+            Self::Request { node } => Some(format!("{node} was asked to rebuild its store")),
+            Self::Cancel { node } => Some(format!("the request to rebuild {node} was taken back")),
+            Self::Begin { node, .. } => {
+                is_new_epoch.then(|| format!("{node} has a new store, and fetches what it lacks"))
+            }
+            Self::AcceptLoss { node } => Some(format!("the loss of data on {node} was accepted")),
+            Self::TakeTurn { .. } | Self::Fetched { .. } => None,
+        }
+    }
+}
+
+impl State {
+    /// Whether an owner has all that it has acknowledged in `partition`, and can still be asked.
+    #[must_use]
+    pub fn is_whole(&self, owner: NodeId, partition: PartitionId) -> bool {
+        self.has_living(owner) && !self.rebuilds.doubts(owner, partition)
+    }
+
+    /// Whether a write quorum of these tables may have forgotten a write.
+    pub(super) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
+        tables.old.iter().filter(|owner| !self.is_whole(**owner, partition)).count() >= usize::from(tables.now.w)
+    }
+
+    /// Whether tombstone GC takes the word of `node` that it has all writes up to the epoch `closed`. A report on an
+    /// epoch from before a rebuild may be that of the damaged store.
+    #[must_use]
+    pub fn may_confirm(&self, node: NodeId, partition: PartitionId, closed: Epoch) -> bool {
+        self.rebuilds.latest.get(&node).is_none_or(|last| last.began <= closed && !last.waits.contains(&partition))
+    }
+
+    /// Moves past all epochs, and all incarnations of the only voter, that its `count` lost entries may have begun.
+    pub fn skip_lost_entries(&mut self, voter: NodeId, count: u64) {
+        self.epoch.0 += 2 * count;
+        self.members.entry(voter).and_modify(|member| member.incarnation.0 += count);
+    }
+
+    /// # Errors
+    /// If a member may run a release that knows no rebuilds.
+    pub fn check_can_rebuild(&self) -> Result<(), Refusal> {
+        if self.level < REBUILD_LEVEL {
+            return Err(Refusal::Invalid(format!(
+                "a rebuild needs level {REBUILD_LEVEL}, and the cluster has {}. Upgrade all nodes, or replace this one",
+                self.level
+            )));
+        }
+        Ok(())
+    }
+
+    pub(in crate::cluster) fn change_rebuilds(&mut self, change: &RebuildChange) -> Result<Applied, Refusal> {
+        self.check_can_rebuild()?;
+        match change {
+            RebuildChange::Request { node } => {
+                self.member_mut(*node)?;
+                if !self.has_living(*node) {
+                    return Err(Refusal::Invalid(format!("{node} was declared dead; start a node with a new id")));
+                }
+                self.rebuilds.requested.insert(*node);
+            }
+            RebuildChange::Cancel { node } if self.rebuilds.requested.remove(node) => {}
+            RebuildChange::Cancel { node } => {
+                return Err(Refusal::Invalid(format!("no rebuild of {node} is waiting to begin")));
+            }
+            RebuildChange::TakeTurn { node, is_stuck } => {
+                self.member_mut(*node)?;
+                if let Some(other) = self.rebuilds.others_at_work(*node).next().filter(|_| !is_stuck) {
+                    return Err(Refusal::Order(format!("{other} is being rebuilt")));
+                }
+                self.rebuilds.turns.insert(*node);
+            }
+            RebuildChange::Begin { node, boot_id, scope, at_ms } => {
+                self.begin_rebuild(*node, *boot_id, scope, *at_ms)?
+            }
+            RebuildChange::Fetched { node, id, partitions } => self.record_rebuilt(*node, *id, partitions)?,
+            RebuildChange::AcceptLoss { node } => self.accept_loss(*node)?,
+        }
+        Ok(Applied::Done)
+    }
+
+    fn begin_rebuild(&mut self, node: NodeId, boot_id: u128, scope: &RebuildScope, at_ms: u64) -> Result<(), Refusal> {
+        let admitted = self.member_mut(node)?.boot_id;
+        if self.rebuilds.has_begun(node, boot_id) {
+            return Ok(());
+        }
+        if admitted != boot_id {
+            return Err(Refusal::Superseded { node });
+        }
+        let is_partial = matches!(scope, RebuildScope::Partitions(_));
+        // Owners also serve the previous epoch. No quorum with an answer of the damaged store may complete from now on.
+        self.epoch.0 += 2;
+        let last = self.rebuilds.latest.remove(&node);
+        let is_lost = |partition: &PartitionId| match scope {
+            RebuildScope::Partitions(lost) => {
+                lost.contains(partition) || last.as_ref().is_some_and(|last| last.waits.contains(partition))
+            }
+            RebuildScope::Everything => true,
+        };
+        let widest = self.widest();
+        let waits: BTreeSet<_> = self.partitions().filter(|p| is_lost(p) && self.holds(node, *p, widest)).collect();
+        let receipts_lost_ms = if is_partial { last.map_or(0, |last| last.receipts_lost_ms) } else { at_ms.max(1) };
+        let rebuild =
+            Rebuild { id: boot_id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
+        self.rebuilds.latest.insert(node, rebuild);
+        self.rebuilds.requested.remove(&node);
+        self.rebuilds.turns.remove(&node);
+        self.gc.forget_confirmations(node);
+        Ok(())
+    }
+
+    fn record_rebuilt(&mut self, node: NodeId, id: u128, partitions: &[PartitionId]) -> Result<(), Refusal> {
+        let is_due = |p: &PartitionId| self.rebuilds.has_begun(node, id) && self.rebuilds.doubts(node, *p);
+        let due: Vec<PartitionId> = partitions.iter().copied().filter(is_due).collect();
+        if due.is_empty() {
+            return Err(Refusal::Order(format!("{node} rebuilds none of these partitions, or has reported them")));
+        }
+        for partition in due {
+            self.record_losses(node, partition);
+            self.rebuilds.latest.entry(node).and_modify(|rebuild| _ = rebuild.waits.remove(&partition));
+        }
+        Ok(())
+    }
+
+    /// Records the keyspaces in which too few whole owners were left when `node` fetched `partition`.
+    fn record_losses(&mut self, node: NodeId, partition: PartitionId) {
+        let mut lost = Vec::new();
+        for (id, replication) in self.keyspaces.keys().filter_map(|id| Some((*id, self.replication(*id)?))) {
+            let is_short = |tables: &Tables<'_>| tables.old.contains(&node) && self.has_lost_quorum(*tables, partition);
+            let owners = self.all_tables(partition, replication).filter(is_short).flat_map(|tables| tables.old);
+            lost.extend(owners.filter(|owner| self.rebuilds.doubts(**owner, partition)).map(|owner| (id, *owner)));
+        }
+        for (id, owner) in lost {
+            let loss = self.rebuilds.losses.entry(id).or_default();
+            loss.partitions.insert(partition);
+            loss.nodes.insert(owner);
+            loss.epoch = self.epoch;
+        }
+    }
+
+    fn accept_loss(&mut self, node: NodeId) -> Result<(), Refusal> {
+        if !self.rebuilds.losses.values().any(|loss| loss.nodes.contains(&node)) {
+            return Err(Refusal::Invalid(format!("no loss of data is recorded for {node}")));
+        }
+        self.rebuilds.losses.retain(|_, loss| !loss.nodes.remove(&node) || !loss.nodes.is_empty());
+        Ok(())
+    }
+
+    /// Forgets the rebuilds of members and partitions that are gone. Runs after every entry.
+    pub(in crate::cluster) fn trim_rebuilds(&mut self) {
+        let mut rebuilds = core::mem::take(&mut self.rebuilds);
+        rebuilds.latest.retain(|node, _| self.members.contains_key(node));
+        for (node, rebuild) in rebuilds.latest.iter_mut().filter(|(_, rebuild)| !rebuild.waits.is_empty()) {
+            let widest = self.widest();
+            rebuild.waits.retain(|partition| self.has_living(*node) && self.holds(*node, *partition, widest));
+        }
+        rebuilds.requested.retain(|node| self.has_living(*node));
+        rebuilds.turns.retain(|node| self.has_living(*node));
+        rebuilds.losses.retain(|id, _| self.keyspaces.contains_key(id));
+        self.rebuilds = rebuilds;
+    }
+}

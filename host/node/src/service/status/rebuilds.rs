@@ -1,0 +1,48 @@
+//! Warnings about rebuilds, and about the data that they could not bring back.
+
+use crate::service::handle::Handle;
+use mks_format::warning::{Code, SHOW_LOG, Warning};
+use mks_logic::cluster::{Loss, State};
+use mks_logic::model::id::NodeId;
+
+/// One warning for each member whose rebuild is requested or has not ended.
+pub(super) fn progress(state: &State) -> impl Iterator<Item = Warning> {
+    let rebuilds = &state.rebuilds;
+    let describe = |node: &NodeId| {
+        if rebuilds.turns.contains(node) {
+            return Some(format!("{node} copies what is readable into a new store, and serves nothing meanwhile"));
+        }
+        if rebuilds.requested.contains(node) {
+            return Some(format!("{node} was asked to rebuild its store. It begins when it runs and has its turn"));
+        }
+        let rebuild = rebuilds.running(*node)?;
+        let (left, all) = (rebuild.waits.len(), rebuild.partitions);
+        Some(format!(
+            "{node} rebuilds its store: it counts in no quorum of {left} of {all} partitions until it has fetched them"
+        ))
+    };
+    state.members.keys().filter_map(describe).map(|text| Code::Rebuilding.warn(text, "mks moves --watch"))
+}
+
+pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
+    let held = handle.lifecycle.rebuild_held.load_full();
+    let held = held.map(|why| Code::RebuildWaits.warn_on(handle.node, why.as_str(), SHOW_LOG));
+    let lost = state.rebuilds.losses.iter().filter_map(|(id, loss)| Some(lost(&state.keyspaces.get(id)?.name, loss)));
+    held.into_iter().chain(lost).collect()
+}
+
+fn lost(keyspace: &str, Loss { partitions, nodes, .. }: &Loss) -> Warning {
+    let owners = Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ");
+    let text = format!(
+        "keyspace {keyspace:?} may have lost acknowledged writes in {} partitions: a whole write quorum had damage \
+         there. The damaged stores are kept on {owners}",
+        partitions.len()
+    );
+    let accept =
+        |node: &NodeId| format!("Then let {node} delete its damaged store: mks node rebuild {} --accept-loss", node.0);
+    let restore = "Check the data, and restore what is missing from a backup: mks restore --help".to_owned();
+    Warning {
+        steps: [restore].into_iter().chain(nodes.iter().map(accept)).collect(),
+        ..Code::DataLost.warn(text, "mks epoch")
+    }
+}

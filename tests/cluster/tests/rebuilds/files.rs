@@ -1,0 +1,148 @@
+//! Damages each kind of file of one node in four ways, while clients use a linearizable and an ordinary keyspace.
+
+use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_healed};
+use crate::engines::lacks_rocksdb;
+use crate::linearizable::{KEYSPACE, assert_linearizable, failover_client, start_workload};
+use crate::scrub::fill;
+use mks_client::{Client, key, put_request};
+use mks_proto::v1::Durability;
+use mks_tests_cluster::{Cluster, DEADLINE, Load, SMALL_BITCASK, TextClient as _, mks_repair};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+const FJALL: &str = "[{ name = 'fjall', options = { separate_values_from = '1 KiB' } }]";
+const ROCKSDB: &str = "[{ name = 'rocksdb', options = { separate_values_from = '1 KiB' } }]";
+
+#[derive(Clone, Copy, Debug)]
+enum Damage {
+    FlippedBit,
+    ZeroedPage,
+    CutInHalf,
+    Missing,
+}
+
+impl Damage {
+    const ALL: [Self; 4] = [Self::FlippedBit, Self::ZeroedPage, Self::CutInHalf, Self::Missing];
+
+    fn apply(self, file: &Path) {
+        let mut bytes = fs::read(file).unwrap();
+        // A journal ends in zeros.
+        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
+        match self {
+            Self::FlippedBit => bytes.iter_mut().skip(middle).take(1).for_each(|byte| *byte ^= 4),
+            Self::ZeroedPage => bytes.iter_mut().skip(middle & !4_095).take(4_096).for_each(|byte| *byte = 0),
+            Self::CutInHalf => bytes.truncate(middle),
+            Self::Missing => return fs::remove_file(file).unwrap(),
+        }
+        fs::write(file, bytes).unwrap();
+    }
+}
+
+/// The largest and the smallest file of each kind. Files of one kind differ only in the digits of their names.
+fn samples(data_dir: &Path) -> BTreeMap<String, PathBuf> {
+    let mut files = files_below(data_dir);
+    files.retain(|file| !file.starts_with(data_dir.join("plugins")));
+    files.sort_by_key(|file| fs::metadata(file).unwrap().len());
+    let mut samples = BTreeMap::new();
+    for file in files {
+        let name = file.file_name().unwrap().to_string_lossy();
+        let name = file.extension().map_or_else(|| name.replace(char::is_numeric, ""), |end| end.display().to_string());
+        let kind = file.strip_prefix(data_dir).unwrap().with_file_name(format!("*{name}")).display().to_string();
+        if ["sst", "seg"].contains(&&*name) {
+            samples.entry(format!("{kind}, the smallest")).or_insert_with(|| file.clone());
+        }
+        samples.insert(kind, file);
+    }
+    samples
+}
+
+/// Writes and reads one linearizable key until it is stopped. No request may fail.
+async fn count_up(client: Client, mut stop: oneshot::Receiver<()>) {
+    for count in (0_u64..).map(|count| count.to_string()).take_while(|_| stop.try_recv().is_err()) {
+        client.put(put_request(key(KEYSPACE, "count"), count.clone())).await.unwrap();
+        assert_eq!(client.get_text_in(KEYSPACE, "count").await.unwrap(), Some(count));
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Tries every `step`th case on node 2.
+async fn each_damage_heals(adapter: &str, step: usize) {
+    let mut cluster = Cluster::empty()
+        .formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter) } else { setup }.with(QUICK_SCRUB));
+    fill(&cluster).await;
+    let workload = start_workload(&cluster).await;
+    let client = failover_client(&cluster, 2).with_deadline(DEADLINE);
+    let (stop, stopped) = oneshot::channel();
+    let counter = tokio::spawn(count_up(client.clone(), stopped));
+    let data_dir = cluster.node(2).data_dir();
+    let prepare = async |cluster: &mut Cluster| {
+        for number in 0..8 {
+            put_with_w(cluster, &format!("large {number}"), &format!("{number} is long. ").repeat(400), 3).await;
+        }
+        flush(cluster.node(2));
+        put_with_w(cluster, "in the journal", "1", 3).await;
+        assert!(cluster.node_mut(2).terminate().success());
+    };
+    prepare(&mut cluster).await;
+    let kinds = Vec::from_iter(samples(&data_dir).into_keys());
+    cluster.node_mut(2).start();
+    cluster.node_mut(2).wait_ready();
+    let mut rebuilds = 0;
+    for (kind, damage) in kinds.iter().flat_map(|kind| Damage::ALL.map(|damage| (kind, damage))).step_by(step) {
+        let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
+        prepare(&mut cluster).await;
+        let file = samples(&data_dir).remove(kind);
+        file.iter().for_each(|file| damage.apply(file));
+        cluster.node_mut(2).start();
+        wait_healed(&cluster, 2).await;
+        // Without its history, the node does not take the next case for a failing disk.
+        let is_rebuilt = fs::remove_file(data_dir.join("rebuilds")).is_ok();
+        rebuilds += usize::from(is_rebuilt);
+        println!(
+            "{kind}, {damage:?}: {}",
+            if is_rebuilt {
+                "rebuilt"
+            } else if file.is_some() {
+                "no rebuild"
+            } else {
+                "no file"
+            }
+        );
+        load.stop().await.assert_unaffected(&client).await;
+    }
+    assert!(rebuilds > 0);
+    stop.send(()).unwrap();
+    counter.await.unwrap();
+    let is_equal = async |cluster: &Cluster| mks_repair(cluster.node(2))["mended"] == 0;
+    assert_linearizable(&cluster, workload).await;
+    cluster.eventually("all copies are equal", is_equal).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_damaged_files_of_fjall() {
+    each_damage_heals(FJALL, 13).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_damaged_files_of_rocksdb() {
+    if !lacks_rocksdb("a_node_heals_a_sample_of_damaged_files_of_rocksdb") {
+        each_damage_heals(ROCKSDB, 13).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_damaged_files_of_bitcask() {
+    each_damage_heals(SMALL_BITCASK, 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_each_damage_of_each_file() {
+    for adapter in [FJALL, ROCKSDB, SMALL_BITCASK] {
+        println!("{adapter}");
+        each_damage_heals(adapter, 1).await;
+    }
+}

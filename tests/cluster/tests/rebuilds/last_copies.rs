@@ -1,0 +1,108 @@
+//! Damage on several nodes, or on the only one: no acknowledged write is lost that some disk still has.
+
+use super::{
+    EXPELLED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_whole,
+};
+use crate::engines::lacks_rocksdb;
+use crate::scrub::{KEYS, fill, held};
+use mks_tests_cluster::{Cluster, Node, SMALL_BITCASK, TextClient as _, mks_json, mks_slow};
+use std::fs;
+
+/// A value that fills a block of a table file, so that no other record shares its damage.
+fn block(name: &str) -> String {
+    format!("<{name}>").repeat(600)
+}
+
+/// Three nodes, of which only 1 and 2 have the keys `first` and `second`. No node runs.
+async fn with_two_copies() -> Cluster {
+    let config = format!("{QUICK_SCRUB}\nhint_bytes_max = 1\nhint_bytes_per_owner_max = 1");
+    let mut cluster = Cluster::empty().formed(3, |_, setup| setup.with_adapter(PLAIN_FJALL).with(&config));
+    fill(&cluster).await;
+    assert!(cluster.node_mut(3).terminate().success());
+    for name in ["first", "second"] {
+        put_with_w(&cluster, name, &block(name), 2).await;
+    }
+    [1, 2].into_iter().for_each(|id| flush(cluster.node(id)));
+    cluster.nodes().take(2).for_each(|node| assert!(node.terminate().success()));
+    cluster
+}
+
+async fn assert_both_keys_return(mut cluster: Cluster) {
+    cluster.nodes().for_each(Node::start);
+    for id in [1, 2, 1] {
+        wait_whole(&cluster, id).await;
+    }
+    for id in 1..=3 {
+        let client = cluster.node(id).client();
+        for name in ["first", "second"] {
+            assert_eq!(client.get_text(name).await.unwrap(), Some(block(name)));
+        }
+        assert_eq!(held(&client).await, KEYS);
+    }
+    assert!([1, 2].iter().all(|id| cluster.node(*id).log().contains("the rebuild has begun")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_nodes_with_damage_in_different_keys_heal_each_other() {
+    let cluster = with_two_copies().await;
+    flip_in(cluster.node(1), "<first><first>");
+    flip_in(cluster.node(2), "<second><second>");
+    assert_both_keys_return(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_majority_of_the_voters_returns_from_stores_that_do_not_open() {
+    let cluster = with_two_copies().await;
+    flip_in(cluster.node(1), "<first><first>");
+    flip_in(cluster.node(2), "<second><second>");
+    [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
+    assert_both_keys_return(cluster).await;
+}
+
+/// Removes the files of a single node that end in `lost`, and gets its records back.
+async fn a_single_node_recovers(adapter: &str, lost: &str) {
+    let mut cluster = Cluster::with(&[adapter]);
+    let address = cluster.node(1).client_address().to_string();
+    for number in 0..50 {
+        put_with_w(&cluster, &format!("key {number}"), &block(&number.to_string()), 1).await;
+        if number == 25 {
+            flush(cluster.node(1));
+        }
+    }
+    assert!(cluster.node_mut(1).terminate().success());
+    let files = super::files_below(&cluster.node(1).data_dir().join("store/live/engine"));
+    files.iter().filter(|file| file.to_string_lossy().ends_with(lost)).for_each(|file| fs::remove_file(file).unwrap());
+    cluster.node_mut(1).start();
+    assert_eq!(cluster.node_mut(1).wait_exit().code(), EXPELLED);
+    assert!(cluster.node(1).log_tail().contains("mks storage rebuild"), "{}", cluster.node(1).log_tail());
+
+    let copied = mks_slow(&["storage", "rebuild", "--config", cluster.node(1).config_path().to_str().unwrap()]);
+    assert_eq!(copied.status, 0, "{copied:?}");
+    cluster.node_mut(1).start();
+    wait_whole(&cluster, 1).await;
+    for number in 0..50 {
+        let found = cluster.node(1).client().get_text(&format!("key {number}")).await.unwrap();
+        assert_eq!(found, Some(block(&number.to_string())));
+    }
+    assert!(doctor(&cluster).contains("DATA_LOST") && has_damaged_store(cluster.node(1)), "{}", doctor(&cluster));
+    assert_eq!(mks_json(&address, &["node", "rebuild", "1", "--accept-loss"])["state"], "accepted");
+    cluster.eventually("the damaged store is deleted", async |cluster| !has_damaged_store(cluster.node(1))).await;
+    assert!(!doctor(&cluster).contains("DATA_LOST"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_gets_its_records_back_from_fjall() {
+    a_single_node_recovers("[{ name = 'fjall', options = { separate_values_from = '2 KiB' } }]", "current").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_gets_its_records_back_from_rocksdb() {
+    if !lacks_rocksdb("a_single_node_gets_its_records_back_from_rocksdb") {
+        a_single_node_recovers("rocksdb", "CURRENT").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_single_node_gets_its_records_back_from_bitcask() {
+    a_single_node_recovers(SMALL_BITCASK, ".synced").await;
+}
