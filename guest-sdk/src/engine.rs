@@ -95,7 +95,7 @@ const ENTRY_BYTES: usize = 16;
 
 /// If an empty file with this name is among the files at [`StorageEngine::open`], the store is damaged, and the node
 /// wants to copy what is left of it. The engine should skip what it can't read, and change no file. It may then return
-/// earlier values and deleted ones, and it gets no writes. An engine that ignores this file loses nothing but that copy.
+/// earlier values and deleted ones, and it gets no writes. An engine may also ignore this file.
 pub const DAMAGED_FILE: &str = "mks-damaged";
 
 /// The arguments of [`StorageEngine::open`].

@@ -3,7 +3,6 @@
 mod rights;
 mod keyspaces;
 mod members;
-mod rebuilds;
 mod moves;
 mod lifecycle;
 mod copies;

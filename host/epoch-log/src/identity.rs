@@ -1,6 +1,8 @@
 //! Stores which node and cluster a data directory belongs to, which is checked at every start. Also stores the random
 //! id that the node picks at each start.
 
+pub(crate) mod member_file;
+
 use super::codec::{decode, encode};
 use super::options::StartError;
 use bytes::Bytes;

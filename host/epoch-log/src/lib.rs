@@ -8,14 +8,11 @@
 pub mod marks;
 mod interface;
 mod codec;
-mod files;
 pub mod storage;
 pub mod wire;
 mod options;
 mod identity;
-mod member_file;
 mod seeds;
-mod restore;
 mod leadership;
 mod network;
 mod shared;
@@ -25,11 +22,11 @@ mod serve;
 mod raft_log;
 
 pub use identity::Identity;
+pub use identity::member_file::stored_state;
 pub use interface::{EpochLog, Fence, LogStatus, ProposeError};
-pub use member_file::stored_state;
 pub use options::{Options, StartError, Timing};
 pub use raft_log::RaftLog;
-pub use restore::is_rebuild_requested;
+pub use seeds::restore::is_rebuild_requested;
 pub use storage::forget_vote;
 pub use tasks::contact::OPENRAFT_DIRECTIVES;
 pub use wire::{Kind, ServeError, Wire, WireError};

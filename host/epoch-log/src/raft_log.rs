@@ -1,15 +1,14 @@
 //! Starts and stops Raft and the background tasks of the epoch log, and implements [`EpochLog`] with them.
 
+use super::identity::member_file::MemberFile;
 use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
 use super::leadership::Leadership;
-use super::member_file::MemberFile;
 use super::network::discovered::DiscoveredAddresses;
 use super::network::{LastContact, Network};
 use super::options::{Options, StartError, Timing};
 use super::propose::CONFIRM_WAIT;
-use super::restore::restore;
-use super::seeds;
+use super::seeds::{self, restore::restore};
 use super::serve::SERVED_MAX;
 use super::shared::SharedLog;
 use super::storage::{LogStore, Machine, VoteFile, stored_level};
@@ -57,7 +56,7 @@ impl RaftLog {
     /// # Errors
     /// After a [`StartError`], no task is left running.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
-        let owed = if options.has_lost_log { restore(&options).await? } else { None };
+        let lost_up_to = if options.has_lost_log { restore(&options).await? } else { None };
         let level = stored_level(options.store.as_ref())?;
         let supported = options.level;
         if level > supported {
@@ -76,7 +75,7 @@ impl RaftLog {
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         // A store that has lost its log can't show which process ran last. It counts only after its rebuild.
         let boot_ids = if options.has_lost_log { BootIds::default() } else { boot_ids };
-        let log = log.with_vote_file(VoteFile::new(options.directory.clone()), owed).await?;
+        let log = log.with_vote_file(VoteFile::new(options.directory.clone()), lost_up_to).await?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
         let leadership = Leadership::default();
@@ -113,7 +112,7 @@ impl RaftLog {
             cluster,
             boot_id,
             boot_ids,
-            owed,
+            lost_up_to,
             admissions: tokio::sync::Mutex::new(()),
             discovered,
             last_contact,

@@ -1,5 +1,7 @@
 //! Asks the seed nodes (`--join`) and the members whether this node may start, before it starts Raft.
 
+pub(crate) mod restore;
+
 use super::options::{Options, StartError};
 use super::wire::{Status, WireError, request_status};
 use mks_logic::cluster::{State, WITNESS_WAIT_MS};

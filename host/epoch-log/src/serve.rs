@@ -99,7 +99,7 @@ impl SharedLog {
 
     async fn serve_vote(&self, request: VoteRequest<u64>) -> Result<Vec<u8>, ServeError> {
         self.check_raft_runs().await?;
-        if !self.voter_status().may(Duty::Elect) && request.last_log_id < self.owed {
+        if !self.voter_status().may(Duty::Elect) && request.last_log_id < self.lost_up_to {
             return answer(&self.refusal_to_vote());
         }
         let response = self.raft.vote(request).await.map_err(stopped)?;
@@ -129,7 +129,11 @@ impl SharedLog {
     }
 
     fn refusal_to_vote(&self) -> VoteResponse<u64> {
-        VoteResponse { vote: self.stored_vote(), vote_granted: false, last_log_id: self.last_log().max(self.owed) }
+        VoteResponse {
+            vote: self.stored_vote(),
+            vote_granted: false,
+            last_log_id: self.last_log().max(self.lost_up_to),
+        }
     }
 
     /// Decodes a message from another member. Rejects it if it is from another cluster or for another node.

@@ -3,9 +3,9 @@
 
 use super::codec::{CodecError, decode, decode_extended, encode};
 use super::identity::Identity;
+use super::identity::member_file::MemberFile;
 use super::interface::Fence;
 use super::leadership::Leadership;
-use super::member_file::MemberFile;
 use super::network::discovered::DiscoveredAddresses;
 use super::network::{LEARNER_HEARTBEAT, LastContact};
 use super::options::Options;
@@ -43,7 +43,7 @@ pub(super) struct SharedLog {
     /// identifies one start of the node.
     pub(super) boot_ids: BootIds,
     /// The last entry that this node may have acknowledged before it lost its log.
-    pub(super) owed: Option<LogId>,
+    pub(super) lost_up_to: Option<LogId>,
     pub(super) member_file: Option<Arc<MemberFile>>,
     /// This lock makes the leader handle one join request at a time.
     pub(super) admissions: tokio::sync::Mutex<()>,
@@ -98,7 +98,7 @@ impl SharedLog {
 
     /// The status of this node as a voter.
     pub(super) fn voter_status(&self) -> NodeStatus {
-        if self.last_log() < self.owed { NodeStatus::Unchecked } else { NodeStatus::Checked }
+        if self.last_log() < self.lost_up_to { NodeStatus::Unchecked } else { NodeStatus::Checked }
     }
 
     pub(super) fn is_leader(&self) -> bool {

@@ -3,6 +3,7 @@
 //! Entries and votes are synced before they are acknowledged. The state machine usually is not: if a crash rolls it
 //! back, Raft applies the lost entries again.
 
+pub(crate) mod files;
 mod vote_file;
 mod log;
 mod machine;
@@ -37,10 +38,35 @@ pub(super) type Membership = openraft::StoredMembership<u64, openraft::BasicNode
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 type Failure = StorageError<u64>;
 
-/// Replaces Raft's whole storage by a snapshot of `applied`, and by `vote`.
-pub(super) fn replace_all(store: &dyn Store, applied: &AppliedState, vote: Vote) -> Result<(), StoreError> {
-    let batch = [log::replacement(applied.applied, vote)?, machine::replacement(applied)?].concat();
-    store.apply(batch, Durability::Sync)
+/// A cluster state, and the entries that follow it. With a vote, it is all that Raft needs.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LogCopy {
+    pub(super) applied: AppliedState,
+    pub(super) entries: Vec<RaftEntry>,
+}
+
+impl LogCopy {
+    /// Copies the state that Raft has applied, and the later entries in `store`.
+    pub(super) fn of(machine: &Machine, store: &dyn Store) -> Result<Self, StoreError> {
+        let applied = machine.image();
+        let next = applied.applied.map_or(0, |applied| applied.index + 1);
+        let mut entries = log::entries_from(store, next)?;
+        // A snapshot may have come meanwhile.
+        if entries.first().is_some_and(|first| first.log_id.index != next || Some(first.log_id) < applied.applied) {
+            entries.clear();
+        }
+        Ok(Self { applied, entries })
+    }
+
+    pub(super) fn last_log(&self) -> Option<LogId> {
+        self.entries.last().map(|entry| entry.log_id).or(self.applied.applied)
+    }
+
+    /// Replaces Raft's whole storage by this copy and `vote`.
+    pub(super) fn restore(&self, store: &dyn Store, vote: Vote) -> Result<(), StoreError> {
+        let log = log::replacement(self.applied.applied, &self.entries, vote)?;
+        store.apply([log, machine::replacement(&self.applied)?].concat(), Durability::Sync)
+    }
 }
 
 /// Runs a store operation on the blocking pool, so that an fsync does not stall the runtime's few threads.

@@ -18,6 +18,7 @@ pub mod index;
 pub mod protocol;
 #[cfg(test)]
 mod testing;
+pub mod salvage;
 pub mod replica;
 pub mod coordinator;
 pub mod backup;

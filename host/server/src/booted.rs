@@ -23,8 +23,8 @@ use mks_logic::index::digest::DigestTable;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::StoreError;
-use mks_logic::replica::salvage::Salvage;
 use mks_logic::replica::scrub;
+use mks_logic::salvage::Salvage;
 use mks_os::clock::NodeClock;
 use mks_os::lifecycle::{Lifecycle, Opened};
 use mks_settings::Config;
@@ -135,8 +135,8 @@ impl BootedNode {
         }
     }
 
-    /// Waits until the cluster state has a cluster id, and knows what a new store lacks. `None` if the node stops before
-    /// that.
+    /// Waits until the cluster state has a cluster id, and knows what a new store lacks. `None` if the node stops
+    /// before that.
     async fn cluster_known(&mut self) -> anyhow::Result<Option<Arc<State>>> {
         let mut states = self.log.watch();
         let mut fenced = self.log.fenced();

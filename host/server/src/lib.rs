@@ -38,7 +38,7 @@ use mks_epoch_log::{EpochLog as _, Options as RaftOptions, RaftLog, Timing};
 use mks_format::keys::ClusterKeys;
 use mks_logic::cluster::{Addresses, LEVEL, RebuildScope};
 use mks_logic::port::{ResolverHash, Store};
-use mks_logic::replica::salvage::Salvage;
+use mks_logic::salvage::Salvage;
 use mks_os::clock::wall_ms;
 use mks_os::lifecycle::Opened;
 use mks_os::priority;

@@ -14,7 +14,7 @@ use mks_epoch_log::{EpochLog as _, ProposeError, RaftLog, StartError, Wire};
 use mks_logic::cluster::{RebuildScope, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Store, StoreError};
-use mks_logic::replica::salvage::{Salvage, Sifted};
+use mks_logic::salvage::{Salvage, Sifted};
 use mks_os::clock::wall_ms;
 use mks_os::lifecycle::Lifecycle;
 use mks_settings::Config;
@@ -159,7 +159,7 @@ impl Rebuilder {
         (!self.lifecycle.is_draining()).then_some(Order { reason, is_requested: false, is_outdated })
     }
 
-    /// Reports what a new store lacks, and removes the records that it must not serve.
+    /// Reports what a new store lacks, and withholds the records that it must not serve.
     pub(super) async fn begin(&self, salvage: Salvage, log: &RaftLog, store: &Arc<dyn Store>) -> anyhow::Result<()> {
         let mut states = log.watch();
         let is_admitted =
@@ -177,8 +177,8 @@ impl Rebuilder {
         let (state, store) = (states.borrow().clone(), Arc::clone(store));
         let partitions = state.rebuilds.running(self.node).map_or(0, |rebuild| rebuild.waits.len());
         let sifted = self.on_disk(move |this| salvage.finish(&*store, &state, this.node)).await;
-        let Sifted { removed, doubtful } = sifted.context("can't finish the new store")?;
-        info!(partitions, removed, "the rebuild has begun: this node fetches what it lacks from the other owners");
+        let Sifted { withheld, doubtful } = sifted.context("can't finish the new store")?;
+        info!(partitions, withheld, "the rebuild has begun: this node fetches what it lacks from the other owners");
         if doubtful > 0 {
             warn!(doubtful, "no whole owner can confirm some of the salvaged records, so deleted keys may be back");
         }

@@ -17,6 +17,8 @@
 //! └── shadow/     a copy of the store on a second engine, with the same layout: see `shadow`
 //! ```
 
+pub(crate) mod recovery;
+
 use crate::adapters::stack::OpenRequest;
 use crate::engine::beacons::Beacons;
 use crate::engine::{Engine as Native, OpenMode};
@@ -29,8 +31,8 @@ use crate::error::OpenError;
 use crate::files::{self, DirectoryLock, LockOutcome};
 use crate::marker::StoreMarker;
 use crate::options::{Engine, Options};
-use crate::recovery::{self, KeptFiles};
 use mks_logic::port::StoreError;
+use recovery::KeptFiles;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -32,7 +32,6 @@ mod adapters;
 mod error;
 mod engines;
 mod marker;
-mod recovery;
 mod directory;
 mod migration;
 mod shadow;

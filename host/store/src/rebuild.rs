@@ -17,7 +17,7 @@ use crate::options::Options;
 use crate::space::{SpaceClass, SpaceMonitor};
 use crate::{files, migration, shadow};
 use mks_logic::port::StoreError;
-use mks_logic::replica::salvage::Salvage;
+use mks_logic::salvage::Salvage;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

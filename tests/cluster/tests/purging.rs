@@ -53,13 +53,13 @@ fn advance(node: &Node) {
     assert_eq!(output.status, 0, "{output:?}");
 }
 
-fn epoch(node: &Node) -> u64 {
+pub(crate) fn epoch(node: &Node) -> u64 {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "epoch"]);
     let epochs: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
     epochs["epoch"].as_u64().expect("a number")
 }
 
-fn watermark(node: &Node) -> f64 {
+pub(crate) fn watermark(node: &Node) -> f64 {
     metric(&node.metrics(), "mks_sealed_epoch", &[])
 }
 

@@ -1,6 +1,7 @@
 //! Plans and requests membership changes, and lists the recent epochs.
 
 mod regions;
+pub(super) mod rebuilds;
 
 use super::rights::signer_and_message;
 use super::{AdminService, ring};

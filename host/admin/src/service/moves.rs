@@ -26,7 +26,7 @@ impl AdminService {
             leaving: leaving.map(|(node, _)| node.0).collect(),
             waits: status::waits(&self.handle, &state).into_iter().map(|wait| wait.text).collect(),
             keyspaces: state.pending_copies().map(|(keyspace, _)| keyspace.name.clone()).collect(),
-            rebuilds: super::rebuilds::progress(&state),
+            rebuilds: super::members::rebuilds::progress(&state),
         }
     }
 }

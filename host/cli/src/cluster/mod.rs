@@ -2,7 +2,6 @@
 
 pub(crate) mod keygen;
 pub(crate) mod moves;
-mod rebuild;
 pub(crate) mod node;
 pub(crate) mod region;
 pub(crate) mod ring;

@@ -1,7 +1,8 @@
 //! `mks node`: lists the members, and changes the membership.
 
+mod rebuild;
+
 use super::moves::{self, AwaitedChanges};
-use super::rebuild::{RebuildArgs, rebuild};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
@@ -14,6 +15,7 @@ use mks_proto::v1::{
     AcceptNode, ChangeMembersRequest, ChangePlan, LeaveNode, LostData, MemberStatus, PlaceNode, PlanChangeRequest,
     PlannedLoad, ReplaceNode, Standing, WeighNode, Wish,
 };
+use rebuild::{RebuildArgs, rebuild};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 

@@ -49,8 +49,8 @@ pub(crate) enum OfflineCommand {
     Promote(DataDirArgs),
     /// Copy what is readable of a stopped node's damaged store into a new one, and set the old store aside
     ///
-    /// Then start the node. It fetches the rest from the other owners, if there are any. Use it for a single node, or if
-    /// `mks node rebuild` finds no leader.
+    /// Then start the node. It fetches the rest from the other owners, if there are any. Use it for a single node, or
+    /// if `mks node rebuild` finds no leader.
     Rebuild(DataDirArgs),
 }
 

@@ -65,11 +65,15 @@ impl LogStore {
         Ok(Self { store, ends: Arc::new(Mutex::new(ends)), vote_file: Arc::default() })
     }
 
-    /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to `owed`.
-    pub(crate) async fn with_vote_file(self, vote_file: VoteFile, owed: Option<LogId>) -> Result<Self, StoreError> {
+    /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to `lost_up_to`.
+    pub(crate) async fn with_vote_file(
+        self,
+        vote_file: VoteFile,
+        lost_up_to: Option<LogId>,
+    ) -> Result<Self, StoreError> {
         let log = Self { vote_file: Arc::new(vote_file), ..self };
         let vote = log.read(VOTE, "vote").await?.unwrap_or_default();
-        log.commit(Vec::new(), Acknowledged { vote, last_log: log.ends().last.max(owed) }).await?;
+        log.commit(Vec::new(), Acknowledged { vote, last_log: log.ends().last.max(lost_up_to) }).await?;
         Ok(log)
     }
 
@@ -121,15 +125,31 @@ impl LogStore {
     }
 }
 
-/// The changes that empty the table, and leave a log that is purged up to `applied`.
-pub(super) fn replacement(applied: Option<LogId>, vote: Vote) -> Result<Vec<Change>, StoreError> {
+/// The changes that empty the table, and leave a log that is purged up to `applied` and has `entries`.
+pub(super) fn replacement(
+    applied: Option<LogId>,
+    entries: &[RaftEntry],
+    vote: Vote,
+) -> Result<Vec<Change>, StoreError> {
     let mut changes = vec![
         Change::DeleteRange { table: Table::Log, start: Bytes::from_static(b"a"), end: Bytes::from_static(b"z") },
         put(Bytes::from_static(VOTE), "vote", &vote)?,
         put(Bytes::from_static(COMMITTED), "log id", &applied)?,
     ];
     changes.extend(applied.map(|applied| put(Bytes::from_static(PURGED), "log id", &applied)).transpose()?);
+    for entry in entries {
+        changes.push(put(entry_key(entry.log_id.index), "log entry", entry)?);
+    }
     Ok(changes)
+}
+
+pub(super) fn entries_from(store: &dyn Store, index: u64) -> Result<Vec<RaftEntry>, StoreError> {
+    let mut entries = Vec::new();
+    scan(store, index, u64::MAX, |entry, _| {
+        entries.push(entry);
+        ControlFlow::Continue(())
+    })?;
+    Ok(entries)
 }
 
 fn entry_key(index: u64) -> Bytes {

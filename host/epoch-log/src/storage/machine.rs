@@ -119,7 +119,7 @@ impl Machine {
         self.published.subscribe()
     }
 
-    fn image(&self) -> AppliedState {
+    pub(super) fn image(&self) -> AppliedState {
         self.image.lock().clone()
     }
 

@@ -3,9 +3,9 @@
 //! A voter whose store is damaged then still knows what others rely on. The file has a fixed size and is overwritten in
 //! place, so it needs no further space.
 
+use super::files;
 use super::{LogId, Vote};
 use crate::codec::{decode, encode};
-use crate::files;
 use mks_logic::port::StoreError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,13 @@
 //! Prepares this node for the loss of its store, and lets another node return after such a loss.
 
 use super::addresses::still_runs;
-use super::admission::is_granted;
 use crate::codec::CodecError;
 use crate::shared::SharedLog;
 use crate::storage::Acknowledged;
 use crate::wire::Permit;
 use mks_logic::cluster::{Entry, RebuildChange, Refusal};
 use mks_logic::model::id::NodeId;
+use openraft::metrics::RaftDataMetrics;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,16 +19,17 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the files with the identity and the cluster state up to date, until the task is aborted.
 pub(crate) async fn keep_member_file(core: Arc<SharedLog>) {
-    let mut metrics = core.raft.metrics();
+    let mut metrics = core.raft.data_metrics();
     let mut saved = None;
     loop {
-        let applied = metrics.borrow_and_update().last_applied;
-        if applied == saved {
+        let RaftDataMetrics { last_applied, last_log, .. } = *metrics.borrow_and_update();
+        let ends = Some((last_applied, last_log));
+        if ends == saved {
             if metrics.changed().await.is_err() {
                 return;
             }
         } else if save_member_file(&core).await {
-            saved = applied;
+            saved = ends;
             sleep(PAUSE).await;
         } else {
             sleep(RETRY_PAUSE).await;
@@ -36,11 +37,11 @@ pub(crate) async fn keep_member_file(core: Arc<SharedLog>) {
     }
 }
 
-/// Returns false if the files can't be written. A process that is not admitted leaves them as they are.
+/// Returns false if the files can't be written.
 pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
-    let (identity, applied) = (core.identity(), core.machine.latest());
-    let Some(file) = core.member_file.clone().filter(|_| is_granted(core, &applied.state)) else { return true };
-    let written = tokio::task::spawn_blocking(move || file.write(&identity, &applied)).await;
+    let Some(file) = core.member_file.clone() else { return true };
+    let (identity, machine, store) = (core.identity(), core.machine.clone(), Arc::clone(&core.options.store));
+    let written = tokio::task::spawn_blocking(move || file.write(&identity, &machine, store.as_ref())).await;
     let Ok(Err(error)) = written else { return true };
     tracing::debug!(%error, "the cluster state has no current copy outside the store");
     false
@@ -53,7 +54,7 @@ pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
 pub(crate) async fn permit(core: &SharedLog, node: NodeId) -> Result<Permit, CodecError> {
     let later = || Permit::Later { leader: core.leader_address().map(|(_, address)| address) };
     let pair = [BTreeSet::from([core.options.node.0, node.0])];
-    let is_pair = *core.membership().membership().get_joint_config() == pair && core.owed <= core.last_log();
+    let is_pair = *core.membership().membership().get_joint_config() == pair && core.lost_up_to <= core.last_log();
     if node == core.options.node || !is_pair && !core.is_leader() {
         return Ok(later());
     }

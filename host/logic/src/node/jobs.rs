@@ -116,6 +116,7 @@ impl Node {
                 self.with_anti_entropy(step, |sync, cx, neighbors| sync.on_written(cx, neighbors, tag, &outcome))
             }
             Some(JobFor::Watch(tag)) => self.caught_up(step, tag, &outcome),
+            Some(JobFor::Revival(read)) => self.moves.on_revived(&mut context!(self, step), read, outcome.is_stored()),
             Some(JobFor::Acceptor | JobFor::Scrub | JobFor::Move | JobFor::Gc) | None => {}
         }
     }

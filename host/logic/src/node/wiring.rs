@@ -3,19 +3,23 @@
 //! Each `with_` method calls one subsystem, and shows all else that this subsystem can read or change.
 
 use super::shared::context::{NodeContext, context};
+use super::shared::jobs::JobFor;
 use super::shared::view::NodeView;
 use super::subsystems::Subsystem;
 use super::subsystems::acceptor::Acceptor;
 use super::subsystems::anti_entropy::{AntiEntropy, SyncNeighbors};
 use super::subsystems::comparison::{FullComparisons, Pair, SyncPurpose};
 use super::subsystems::hints::{HintNeighbors, Hints};
+use super::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
 use super::subsystems::moves::{MoveNeighbors, MovePreconditions, Moves};
 use super::subsystems::proposer::{Proposer, ProposerNeighbors, RoundAction};
 use super::subsystems::scrub::{ScrubNeighbors, Scrubber};
 use super::subsystems::tombstone_gc::{GcNeighbors, GcPreconditions, TombstoneGc};
 use super::{Node, Step};
-use crate::model::id::{NodeId, PartitionId};
+use crate::model::id::{Key, NodeId, PartitionId};
+use crate::model::record::Record;
 use crate::model::time::MonoUs;
+use crate::port::Durability;
 use crate::replica::sync::CopyCursor;
 use alloc::vec::Vec;
 
@@ -248,6 +252,21 @@ impl MoveNeighbors for AroundMoves<'_> {
 
     fn store_inherited_promises(&mut self, cx: &mut NodeContext<'_>) -> bool {
         self.acceptor.store_inherited(cx)
+    }
+
+    fn merge(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        moves: &Moves,
+        origin: JobFor,
+        key: &Key,
+        record: Record,
+    ) -> Option<usize> {
+        let policy = admit_key(cx, moves, key).ok()?;
+        let writes = OwnerWrite::of_record(cx.view.state.epoch, key, record, Durability::Sync);
+        let count = writes.len();
+        writes.into_iter().for_each(|write| submit_write(cx, self.acceptor, origin, write, policy));
+        Some(count)
     }
 
     fn on_partition_dropped(&mut self, cx: &NodeContext<'_>, moves: &Moves, partition: PartitionId) {

@@ -16,7 +16,6 @@ pub mod scrub;
 pub mod moves;
 pub mod purge;
 pub mod bound;
-pub mod salvage;
 mod decide;
 mod run;
 

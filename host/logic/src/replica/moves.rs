@@ -12,6 +12,7 @@ use crate::model::record::Record;
 use crate::port::{Change, Durability, StoreError, Table};
 use crate::protocol::job::{KeyspaceFilter, MoveOutcome, MoveWork};
 use crate::replica::{Ports, scrub};
+use crate::salvage::withheld;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -121,6 +122,10 @@ pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
         MoveWork::CheckSpace => Ok(MoveOutcome::Space(ports.store.stats().free)),
         MoveWork::Drop { partition, only, after } => drop_part(ports, *partition, only.as_ref(), after),
         MoveWork::Sweep { next, from } => sweep::sweep(ports, *next, from),
+        MoveWork::ReadWithheld { partition, after } => withheld::read(ports.store, *partition, after)
+            .map(|(records, last)| MoveOutcome::Withheld { records, last }),
+        MoveWork::DiscardWithheld { partition, after } => withheld::discard(ports.store, *partition, after)
+            .map(|last| MoveOutcome::Withheld { records: Vec::new(), last }),
     };
     done.unwrap_or(MoveOutcome::Failed)
 }
@@ -227,7 +232,11 @@ fn drop_part(
 /// more may remain.
 fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
     let mut batch = Vec::new();
-    let spans = [tombstones::entries_span(partition, Epoch(u64::MAX - 1)), expiry::entries_span(partition, u64::MAX)];
+    let spans = [
+        tombstones::entries_span(partition, Epoch(u64::MAX - 1)),
+        expiry::entries_span(partition, u64::MAX),
+        withheld::span(partition),
+    ];
     for (start, end) in spans {
         ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
             batch.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });

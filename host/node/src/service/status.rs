@@ -10,7 +10,6 @@ mod regions;
 mod quorums;
 mod speed;
 mod ready;
-mod rebuilds;
 mod waits;
 mod gc;
 mod diagnosis;
@@ -53,7 +52,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));
     warnings.extend(disk::warnings(handle));
-    warnings.extend(rebuilds::warnings(handle, &state));
+    warnings.extend(disk::rebuilds::warnings(handle, &state));
     warnings.extend(memory::warnings(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(gc::stalled_gc_warning(handle, &state));

@@ -1,4 +1,4 @@
-//! Lets one running node at a time stop for a rebuild, and only while the others can serve in its place.
+//! Lets one running node at a time stop for a rebuild, and only while the others can serve without it.
 
 use super::brakes::Brake;
 use mks::service::handle::Handle;

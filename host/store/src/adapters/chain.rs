@@ -1,7 +1,7 @@
 //! Runs values through a chain of storage adapters, such as compression and encryption, on their way to and from the
 //! engine.
 //!
-//! Only user data passes through the adapters: records, hints, and corrupt records that scrub has quarantined. The
+//! Only user data passes through the adapters: records, hints, and records that scrub or a rebuild has set aside. The
 //! epoch log, the node's metadata and the digests contain no user data, and change too often to justify the cost.
 //!
 //! Plugins have little memory, so a call gets at most [`CALL_BYTES`], and long values are split into parts. The engine
@@ -22,6 +22,7 @@ use mks_logic::port::{
     UNREADABLE, Unpacked, Visit,
 };
 use mks_logic::replica::scrub::QUARANTINE;
+use mks_logic::salvage::withheld::WITHHELD;
 use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -218,7 +219,7 @@ fn failed(error: AdaptError) -> StoreError {
 fn covers(table: Table, key: &[u8]) -> bool {
     let is_users = match table {
         Table::Records | Table::Hints => true,
-        Table::Digests => key.starts_with(QUARANTINE),
+        Table::Digests => key.starts_with(QUARANTINE) || key.starts_with(WITHHELD),
         Table::Log | Table::Meta => false,
     };
     is_users && key < KEYS_END

@@ -2,6 +2,7 @@
 
 use crate::adapters::chain::AdaptedStore;
 use crate::adapters::stack::OpenRequest;
+use crate::directory::recovery::link_missing;
 use crate::directory::{StoreDirectory, start_engine};
 use crate::engine::{Engine as Native, OpenMode};
 use crate::engines::fjall::Remains;
@@ -10,10 +11,9 @@ use crate::error::OpenError;
 use crate::marker::StoreMarker;
 use crate::migration::chain_of;
 use crate::options::{Engine, Options};
-use crate::recovery::link_missing;
 use bytes::Bytes;
 use mks_logic::port::{Read, StoreError, Table, Visit};
-use mks_logic::replica::salvage::Condition;
+use mks_logic::salvage::Condition;
 use std::fs;
 use std::io;
 

@@ -10,7 +10,7 @@ use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{Change, Durability, Table};
-use mks_logic::replica::salvage::Salvage;
+use mks_logic::salvage::Salvage;
 use mks_store::rebuild::{self, Order};
 use mks_store::{Adapters, Options, open};
 use std::fs;

@@ -99,7 +99,7 @@ async fn a_rebuild_does_not_begin_without_space_for_its_copy() {
     let mut cluster = filled().await;
     assert!(cluster.node_mut(2).terminate().success());
     ruin(cluster.node(2));
-    cluster.node_mut(2).set_arguments(&["--set", "storage.reserve_bytes=1000000000000000"]);
+    cluster.node_mut(2).set_arguments(&["--set", "storage.reserve_bytes=1099511627776"]);
     let log = cluster.node_mut(2).start_refused();
     assert!(log.contains("waits for disk space"), "{log}");
     cluster.node_mut(2).set_arguments(&[]);

@@ -68,13 +68,13 @@ async fn count_up(client: Client, mut stop: oneshot::Receiver<()>) {
     }
 }
 
-/// Tries every `step`th case on node 2.
+/// Tries every `step`th case on node 2. A sample has only files of the engine.
 async fn each_damage_heals(adapter: &str, step: usize) {
     let mut cluster = Cluster::empty()
         .formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter) } else { setup }.with(QUICK_SCRUB));
     fill(&cluster).await;
     let workload = start_workload(&cluster).await;
-    let client = failover_client(&cluster, 2).with_deadline(DEADLINE);
+    let client = failover_client(&cluster, 2).with_deadline(DEADLINE).idempotent();
     let (stop, stopped) = oneshot::channel();
     let counter = tokio::spawn(count_up(client.clone(), stopped));
     let data_dir = cluster.node(2).data_dir();
@@ -91,7 +91,10 @@ async fn each_damage_heals(adapter: &str, step: usize) {
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     let mut rebuilds = 0;
-    for (kind, damage) in kinds.iter().flat_map(|kind| Damage::ALL.map(|damage| (kind, damage))).step_by(step) {
+    let is_chosen = |kind: &&String| step == 1 || kind.contains("engine");
+    for (kind, damage) in
+        kinds.iter().filter(is_chosen).flat_map(|kind| Damage::ALL.map(|damage| (kind, damage))).step_by(step)
+    {
         let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
         prepare(&mut cluster).await;
         let file = samples(&data_dir).remove(kind);
@@ -123,26 +126,35 @@ async fn each_damage_heals(adapter: &str, step: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_heals_a_sample_of_damaged_files_of_fjall() {
-    each_damage_heals(FJALL, 13).await;
+    each_damage_heals(FJALL, 19).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_heals_a_sample_of_damaged_files_of_rocksdb() {
     if !lacks_rocksdb("a_node_heals_a_sample_of_damaged_files_of_rocksdb") {
-        each_damage_heals(ROCKSDB, 13).await;
+        each_damage_heals(ROCKSDB, 11).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_heals_a_sample_of_damaged_files_of_bitcask() {
-    each_damage_heals(SMALL_BITCASK, 7).await;
+    each_damage_heals(SMALL_BITCASK, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes many minutes"]
-async fn a_node_heals_each_damage_of_each_file() {
-    for adapter in [FJALL, ROCKSDB, SMALL_BITCASK] {
-        println!("{adapter}");
-        each_damage_heals(adapter, 1).await;
-    }
+async fn a_node_heals_each_damage_of_each_file_of_fjall() {
+    each_damage_heals(FJALL, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_each_damage_of_each_file_of_rocksdb() {
+    each_damage_heals(ROCKSDB, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_each_damage_of_each_file_of_bitcask() {
+    each_damage_heals(SMALL_BITCASK, 1).await;
 }

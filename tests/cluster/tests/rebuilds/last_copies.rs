@@ -4,9 +4,11 @@ use super::{
     EXPELLED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_whole,
 };
 use crate::engines::lacks_rocksdb;
+use crate::purging::{epoch, watermark};
 use crate::scrub::{KEYS, fill, held};
-use mks_tests_cluster::{Cluster, Node, SMALL_BITCASK, TextClient as _, mks_json, mks_slow};
+use mks_tests_cluster::{Cluster, Node, SMALL_BITCASK, TextClient as _, mks_at, mks_json, mks_slow};
 use std::fs;
+use std::time::Duration;
 
 /// A value that fills a block of a table file, so that no other record shares its damage.
 fn block(name: &str) -> String {
@@ -57,6 +59,32 @@ async fn a_majority_of_the_voters_returns_from_stores_that_do_not_open() {
     flip_in(cluster.node(2), "<second><second>");
     [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
     assert_both_keys_return(cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost() {
+    let mut cluster = Cluster::with(&[PLAIN_FJALL; 3]);
+    fill(&cluster).await;
+    let written_in = epoch(cluster.node(1)) as f64;
+    let is_below = async |cluster: &Cluster| {
+        drop(mks_at(&cluster.addresses(), &["keyspace", "alter", "default", "--w", "2"]));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (1..=3).all(|id| watermark(cluster.node(id)) >= written_in)
+    };
+    cluster.eventually("the watermark has passed all records", is_below).await;
+    cluster.nodes().for_each(|node| assert!(node.terminate().success()));
+    fs::remove_dir_all(cluster.node(3).data_dir()).unwrap();
+    [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
+    cluster.nodes().take(2).for_each(Node::start);
+    cluster.nodes().take(2).for_each(Node::wait_ready);
+    assert!(cluster.node(1).log().contains(&format!("withheld={KEYS}")), "{}", cluster.node(1).log_tail());
+    assert_eq!(mks_json(&cluster.addresses(), &["node", "rebuild", "3"])["state"], "requested");
+    cluster.node_mut(3).start();
+    for id in 1..=3 {
+        wait_whole(&cluster, id).await;
+        assert_eq!(held(&cluster.node(id).client()).await, KEYS);
+    }
+    assert!(doctor(&cluster).contains("DATA_LOST"));
 }
 
 /// Removes the files of a single node that end in `lost`, and gets its records back.

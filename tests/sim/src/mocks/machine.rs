@@ -13,7 +13,7 @@ use mks_logic::model::time::Now;
 use mks_logic::node::Node;
 use mks_logic::protocol::job::WriteJob;
 use mks_logic::replica::Ports;
-use mks_logic::replica::salvage::Salvage;
+use mks_logic::salvage::Salvage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

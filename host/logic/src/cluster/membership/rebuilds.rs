@@ -133,6 +133,11 @@ impl State {
         self.has_living(owner) && !self.rebuilds.doubts(owner, partition)
     }
 
+    /// The whole owners of a partition in the keyspace `id`, in all regions.
+    pub fn whole_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
+        self.owners_of(partition, id).old.iter().copied().filter(move |owner| self.is_whole(*owner, partition))
+    }
+
     /// Whether a write quorum of these tables may have forgotten a write.
     pub(super) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
         tables.old.iter().filter(|owner| !self.is_whole(**owner, partition)).count() >= usize::from(tables.now.w)

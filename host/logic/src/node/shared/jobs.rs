@@ -30,6 +30,8 @@ pub(crate) enum JobFor {
     Acceptor,
     Scrub,
     Move,
+    /// A write of a withheld record, which the job with this id has read.
+    Revival(JobId),
     Gc,
 }
 
@@ -37,7 +39,7 @@ impl JobFor {
     /// Whether this is a background job, for which no client waits. Such jobs don't count towards the limit on client
     /// jobs.
     const fn is_background(self) -> bool {
-        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
+        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Revival(_) | Self::Gc)
     }
 
     const fn is_for_peer(self) -> bool {

@@ -4,7 +4,8 @@ use super::acceptor::Acceptor;
 use super::moves::Moves;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
-use crate::model::id::{Dot, Key, KeyspaceId, PartitionId};
+use crate::model::id::{Dot, Epoch, Key, KeyspaceId, PartitionId};
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::node::shared::context::NodeContext;
@@ -48,6 +49,25 @@ pub(crate) struct OwnerWrite {
 }
 
 impl OwnerWrite {
+    /// The writes that merge a record from elsewhere: one for each version that can exist in `epoch`.
+    pub(crate) fn of_record(epoch: Epoch, key: &Key, record: Record, durability: Durability) -> Vec<Self> {
+        let (versions, superseded) = record.into_parts();
+        let all = versions.len();
+        let is_valid = |version: &Version| version.epoch <= epoch && version.written <= Hlc::LAST;
+        let plain = |version| Self::plain(key.clone(), version, Context::default(), false, durability);
+        let mut writes: Vec<Self> = versions.into_iter().filter(is_valid).map(plain).collect();
+        // Only the last write has the superseded dots. They delete old versions, which must stay until all their
+        // replacements are stored.
+        if writes.len() == all
+            && !superseded.is_empty()
+            && let Some((last, beside)) = writes.split_last_mut()
+        {
+            last.required_dots = beside.iter().map(|write| write.version.dot).collect();
+            last.superseded = superseded;
+        }
+        writes
+    }
+
     /// Creates an ordinary write of a version, without a CRDT operation or a precondition.
     pub(crate) fn plain(key: Key, version: Version, superseded: Context, fresh: bool, durability: Durability) -> Self {
         Self {

@@ -4,6 +4,7 @@
 //! owner. The node reports its progress through the cluster's epoch log. `docs/design/membership.md` explains why no
 //! write is lost. An owner fetches the partitions that are in doubt after a rebuild in the same way.
 
+mod revival;
 mod transfer;
 mod leave;
 mod sweep;
@@ -13,7 +14,8 @@ mod tests;
 
 use super::Subsystem;
 use super::comparison::{Pair, SyncPurpose};
-use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::node::SHORT_RETRY_DIVISOR;
 use crate::node::shared::context::NodeContext;
@@ -26,6 +28,7 @@ use crate::replica::sync::CopyCursor;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use leave::KeptPartitions;
+use revival::Revival;
 use sweep::Sweep;
 
 /// The progress of moving one partition to or from this node.
@@ -57,6 +60,7 @@ struct Incoming {
     /// How far the copy has come that precedes the first comparison. `None` once it has ended, and if this node may
     /// have had most of the records before.
     copy: Option<CopyCursor>,
+    revival: Revival,
 }
 
 /// A partition in which this node stores records that it does not own.
@@ -104,6 +108,8 @@ enum JobPurpose {
     /// Flush the store, so that this node never restarts in an epoch before the given one, even after a power cut.
     Epoch(Epoch),
     Drop(PartitionId),
+    /// Read or discard the records that a rebuild has withheld.
+    Withheld(PartitionId),
     CheckSpace,
     Sweep,
 }
@@ -127,6 +133,16 @@ pub(crate) trait MoveNeighbors {
 
     /// Whether the Paxos promises of previous owners would survive a restart. If not, starts to store them.
     fn store_inherited_promises(&mut self, cx: &mut NodeContext<'_>) -> bool;
+
+    /// Merges a record into the store. Returns the number of writes, or `None` if it can't be written now.
+    fn merge(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        moves: &Moves,
+        origin: JobFor,
+        key: &Key,
+        record: Record,
+    ) -> Option<usize>;
 
     /// Reports that this node has deleted a partition in all keyspaces.
     fn on_partition_dropped(&mut self, cx: &NodeContext<'_>, moves: &Moves, partition: PartitionId);
@@ -243,10 +259,11 @@ impl Moves {
         self.copies = copies;
     }
 
-    fn start_job(&mut self, cx: &mut NodeContext<'_>, purpose: JobPurpose, work: MoveWork) {
+    fn start_job(&mut self, cx: &mut NodeContext<'_>, purpose: JobPurpose, work: MoveWork) -> JobId {
         let job = cx.new_job(JobFor::Move);
         self.jobs.insert(job, purpose);
         cx.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
+        job
     }
 
     fn progress(&mut self, way: MoveDirection, partition: PartitionId) -> Option<&mut MoveProgress> {
@@ -326,6 +343,7 @@ impl Moves {
                     None => self.on_dropped(cx, neighbors, partition),
                 }
             }
+            (JobPurpose::Withheld(partition), outcome) => self.on_withheld(cx, neighbors, partition, job, outcome),
             (JobPurpose::CheckSpace, outcome) => self.on_space_checked(now, &outcome),
             (JobPurpose::Sweep, outcome) => self.on_swept(cx.view, now, outcome),
             (JobPurpose::Drop(partition), _) => {
@@ -417,7 +435,10 @@ impl Subsystem for Moves {
             if !self.incoming.contains_key(&partition) {
                 let (progress, compared) = (MoveProgress::new(now), BTreeMap::new());
                 let copy = self.has_nothing_of(partition).then(CopyCursor::default);
-                self.incoming.insert(partition, Incoming { progress, compared, is_source_whole: false, copy });
+                self.incoming.insert(
+                    partition,
+                    Incoming { progress, compared, is_source_whole: false, copy, revival: Revival::default() },
+                );
             }
         }
         let owned: BTreeMap<PartitionId, u8> =

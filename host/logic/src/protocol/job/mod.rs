@@ -150,7 +150,8 @@ impl Job {
             },
             Self::Move(job) => match job.work {
                 // These jobs must not delay writes, and listing partitions can be slow after a large delete.
-                MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
+                MoveWork::Survey | MoveWork::CheckSpace | MoveWork::ReadWithheld { .. } => Queue::Background,
+                MoveWork::DiscardWithheld { .. } => Queue::Maintenance,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
             Self::Gc(_) | Self::Bound(_) => Queue::Maintenance,
@@ -190,6 +191,7 @@ impl Job {
                 // those keys have already ended.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => None,
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => None,
+                MoveWork::ReadWithheld { .. } | MoveWork::DiscardWithheld { .. } => None,
             },
             Self::Gc(job) => match job.work {
                 // Purging a tombstone changes nothing for readers: the key is absent before and after.

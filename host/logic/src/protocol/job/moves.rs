@@ -1,7 +1,8 @@
 //! Defines the store operations, such as fsyncs and deletions, for moving partitions and dropped keyspaces.
 
 use super::JobId;
-use crate::model::id::{KeyspaceId, PartitionId};
+use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::record::Record;
 use crate::port::FreeSpace;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -38,6 +39,10 @@ pub enum MoveWork {
         /// The storage key at which to resume deleting the records of dropped keyspaces. Empty: start at the beginning.
         from: Bytes,
     },
+    /// Read the next records of the partition that a rebuild has withheld, after the key `after`.
+    ReadWithheld { partition: PartitionId, after: Bytes },
+    /// Delete the next of them.
+    DiscardWithheld { partition: PartitionId, after: Bytes },
 }
 
 /// Selects the keyspaces to delete when this node gives up a partition. The node may still own the partition for
@@ -73,6 +78,11 @@ pub enum MoveOutcome {
         records: u64,
         /// The key at which the next disk job resumes deleting dropped keyspaces. `None`: no records are left.
         next: Option<Bytes>,
+    },
+    /// The withheld records that were read, and the last key that was read or deleted. `None`: there were no more.
+    Withheld {
+        records: Vec<(Key, Record)>,
+        last: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.
     Failed,

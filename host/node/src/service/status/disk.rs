@@ -1,5 +1,7 @@
 //! Warnings about the disk and the store.
 
+pub(super) mod rebuilds;
+
 use crate::service::handle::Handle;
 use crate::service::view::ScrubView;
 use mks_format::warning::{Code, SHOW_LOG, Warning, quoted};

@@ -37,7 +37,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     let mut waits: Vec<_> = waits.into_iter().map(moving).collect();
     waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &is_down)));
     waits.extend(handle.epoch_log.status().voters.into_iter().filter_map(|voter| of_voter(state, voter)));
-    waits.extend(super::rebuilds::progress(state));
+    waits.extend(super::disk::rebuilds::progress(state));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {

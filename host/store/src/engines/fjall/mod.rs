@@ -24,7 +24,6 @@
 mod levels;
 mod values;
 mod blobs;
-mod cuts;
 mod merge_step;
 mod race;
 mod manifests;
@@ -297,6 +296,12 @@ fn read_error(e: &fjall::Error) -> StoreError {
         fjall::Error::Io(e) | fjall::Error::Storage(LsmError::Io(e)) => io_error(e),
         fjall::Error::Poisoned => StoreError::Fatal("fjall stopped after a failed write, sync or compaction".into()),
         fjall::Error::Locked => StoreError::Io("another process has the lock of fjall".into()),
+        fjall::Error::Storage(LsmError::ChecksumMismatch { .. }) => {
+            StoreError::Corrupt("a block of a table file fails its checksum".into())
+        }
+        fjall::Error::Storage(LsmError::Unrecoverable) => {
+            StoreError::Corrupt("a table file or a blob file is missing or cut off".into())
+        }
         damaged => StoreError::Corrupt(format!("{damaged:?}")),
     }
 }

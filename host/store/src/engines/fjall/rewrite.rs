@@ -3,8 +3,9 @@
 //! fjall can't compact a chosen key range, and other crates can't implement its compaction strategies. So this module
 //! combines the strategies that fjall has. `docs/design/storage.md` describes the steps.
 
+mod cuts;
+
 use super::blobs::{Relocation, VictimFiles};
-use super::cuts::{BLOCK_BYTES, cutting_keys};
 use super::filter::{self, RunningMerge};
 use super::levels::{LAST_LEVEL, bytes_of, file_ids, files_in, level_files};
 use super::merge_step::{smallest_step, step_strategy};
@@ -12,6 +13,7 @@ use super::values::blob_path;
 use super::{Fjall, blobs, catch_corruption, io_error, journal, read_error};
 use crate::engine::compaction::{Compaction, TableUsage};
 use crate::files;
+use cuts::{BLOCK_BYTES, cutting_keys};
 use fjall::{AbstractTree as _, Keyspace, PersistMode};
 use lsm_tree::compaction::{Leveled, MoveDown, PullDown};
 use lsm_tree::merge::Merger;

@@ -84,8 +84,8 @@ impl Rocks {
         Ok(Self { database, directory: directory.to_owned(), paused })
     }
 
-    /// Opens the links to a damaged database. If its list of files is unusable, RocksDB makes one from the files that it
-    /// can read. That list has no blob files.
+    /// Opens the links to a damaged database. If its list of files is unusable, RocksDB makes one from the files that
+    /// it can read. That list has no blob files.
     pub(crate) fn open_damaged(options: &Options, directory: &Path) -> Result<Self, StoreError> {
         Self::open(options, directory, OpenMode::Damaged).or_else(|_| {
             DB::repair(&database_options(options, OpenMode::Damaged), directory).map_err(|e| read_error(&e))?;

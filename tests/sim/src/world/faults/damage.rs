@@ -10,7 +10,7 @@ use crate::world::World;
 use bytes::Bytes;
 use mks_logic::cluster::{REBUILD_LEVEL, State};
 use mks_logic::model::id::NodeId;
-use mks_logic::replica::salvage::{Condition, Salvage};
+use mks_logic::salvage::{Condition, Salvage};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Copies a machine's disk, and later starts a process on that copy: in place of the node, or as a clone beside it.
 //!
-//! The process asks every peer that it can reach, as a real node does before it starts. Some are far away. Without a witness among them no
-//! store can tell, so the simulator then leaves the copy off.
+//! The process asks every peer that it can reach, as a real node does before it starts. Some are far away. Without
+//! a witness among them no store can tell, so the simulator then leaves the copy off.
 
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;

@@ -2,11 +2,8 @@
 
 use super::{AntiEntropy, SyncNeighbors};
 use crate::index::digest::{Age, Range};
-use crate::model::context::Context;
 use crate::model::id::Key;
 use crate::model::record::Record;
-use crate::model::time::Hlc;
-use crate::model::version::Version;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
 use crate::node::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
@@ -46,26 +43,12 @@ impl AntiEntropy {
             // that it has the partition.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
             let replaces = neighbors.scrub.distrusts(place);
-            let (versions, superseded) = record.into_parts();
-            let all = versions.len();
-            let is_valid = |v: &Version| v.epoch <= cx.view.state.epoch && v.written <= Hlc::LAST;
-            let taken: Vec<Version> = versions.into_iter().filter(is_valid).collect();
-            left_out += all - taken.len();
-            jobs += taken.len();
-            let mut beside = Vec::new();
-            for version in taken {
-                let key = key.clone();
-                let dot = version.dot;
-                let plain = OwnerWrite::plain(key, version, Context::default(), false, durability);
-                // Each received version is a separate write. Attach the record's superseded dots only to the last of
-                // these writes. The dots delete old versions, which must stay until all their replacements are stored.
-                let asked = if beside.len() + 1 == all && !superseded.is_empty() {
-                    OwnerWrite { replaces, superseded: superseded.clone(), required_dots: beside.clone(), ..plain }
-                } else {
-                    OwnerWrite { replaces, ..plain }
-                };
-                beside.push(dot);
-                submit_write(cx, neighbors.acceptor, JobFor::Sync(tag), asked, policy);
+            let all = record.versions().len();
+            let writes = OwnerWrite::of_record(cx.view.state.epoch, &key, record, durability);
+            left_out += all - writes.len();
+            jobs += writes.len();
+            for write in writes {
+                submit_write(cx, neighbors.acceptor, JobFor::Sync(tag), OwnerWrite { replaces, ..write }, policy);
             }
         }
         (jobs, left_out)

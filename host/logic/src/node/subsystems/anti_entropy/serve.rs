@@ -59,6 +59,9 @@ impl AntiEntropy {
             return;
         }
         let is_move = ask.range().age == Age::Any && ask.range().closed == Epoch(0);
+        if is_move && neighbors.moves.may_withhold(cx.view, ask.range().partition) {
+            return Self::send_synced(cx, neighbors.acceptor, peer, tag, SyncAnswer::Refused(SyncRefused::Busy));
+        }
         let served = |root| ServedRequest { peer, tag, root, left: 0, then: None, is_move, refused: 0, answer: None };
         let own = cx.serial.tag();
         let (root, work) = match ask {

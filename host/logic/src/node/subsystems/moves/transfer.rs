@@ -73,9 +73,21 @@ impl Moves {
             self.postpone(cx.view, now, partition, MoveDirection::In, None);
             return;
         };
+        let (orphans, whole) = one.undecided(cx.view, partition);
+        if !orphans.is_empty() {
+            return self.revive(cx, partition, orphans);
+        }
+        let is_discarded = one.revival.is_discarded || !cx.view.state.rebuilds.doubts(cx.view.me, partition);
         let short = one.sources(cx.view, partition).into_iter().filter(|table| table.compared < table.needed);
         let mut missing: Vec<NodeId> = short.flat_map(|table| table.open).collect();
+        if !whole.is_empty() {
+            // Other owners that fetch the partition wait for this.
+            missing = whole;
+        }
         if missing.is_empty() {
+            if !is_discarded {
+                return self.discard(cx, partition);
+            }
             if !neighbors.store_inherited_promises(cx) {
                 return self.postpone(cx.view, now, partition, MoveDirection::In, None);
             }

@@ -1,6 +1,6 @@
 //! `mks node rebuild`: asks for the rebuild of a member, takes that back, or accepts what a rebuild may have lost.
 
-use super::moves::{self, AwaitedChanges};
+use crate::cluster::moves::{self, AwaitedChanges};
 use crate::rpc::author::with_author;
 use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;

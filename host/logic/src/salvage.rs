@@ -4,6 +4,7 @@
 //! until the cluster knows what it lacks, and the node serves nothing before that (`docs/design/rebuilds.md`).
 
 mod readable;
+pub mod withheld;
 #[cfg(test)]
 mod tests;
 
@@ -51,8 +52,8 @@ pub struct Salvage {
 /// What [`Salvage::finish`] has done with the records of an outdated store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sifted {
-    /// Records that were removed in whole or in part, because other owners know better.
-    pub removed: u64,
+    /// Records that were withheld in whole or in part, because other owners should know better.
+    pub withheld: u64,
     /// Records that were kept for lack of a whole owner, although their keys may have been deleted and purged.
     pub doubtful: u64,
 }
@@ -146,8 +147,8 @@ impl Salvage {
 
     /// Ends the salvage, once `state` shows that the rebuild has begun. The digests must be loaded only afterwards.
     ///
-    /// An outdated store may have values whose deletes were purged. So this removes the versions up to the GC watermark,
-    /// if a whole owner is left: every owner had all of those. It also removes what `me` does not own.
+    /// An outdated store may have values whose deletes were purged. So this [withholds](withheld) the versions up to the
+    /// GC watermark, if a whole owner is left: every owner had all of those. It removes what `me` does not own.
     ///
     /// # Errors
     /// When the store can't read or write. The next call starts over.
@@ -162,7 +163,7 @@ impl Salvage {
                     return ControlFlow::Break(());
                 }
                 bytes += key.len() + value.len();
-                if let Some(change) = sifted.sift(state, me, key, value) {
+                if let Some(change) = sifted.sift(state, me, key, value, &mut batch) {
                     garbage += (key.len() + value.len()) as u64;
                     batch.push(change);
                 }
@@ -180,27 +181,35 @@ impl Salvage {
 }
 
 impl Sifted {
-    /// The change that leaves only those versions of a record that can't bring a purged key back.
-    fn sift(&mut self, state: &State, me: NodeId, engine_key: &[u8], value: &[u8]) -> Option<Change> {
+    /// The change that leaves only those versions of a record that can't bring a purged key back. The record is
+    /// withheld in `batch` then.
+    fn sift(
+        &mut self,
+        state: &State,
+        me: NodeId,
+        engine_key: &[u8],
+        value: &[u8],
+        batch: &mut Batch,
+    ) -> Option<Change> {
         let key = Key::from_engine_key(engine_key)?;
         let (mut versions, superseded) = Record::decode(&Bytes::copy_from_slice(value)).ok()?.into_parts();
-        let (partition, stored) = (key.place(state.partition_bits).partition, versions.len());
+        let partition = key.place(state.partition_bits).partition;
         let watermark = state.watermark(partition);
         let may_be_purged = |version: &Version| {
             version.epoch <= watermark.epoch || version.is_touched() && version.written <= watermark.clock
         };
-        let owners = state.owners_of(partition, key.keyspace).old;
         if !state.holds(me, partition, state.copies_max(key.keyspace)) {
             versions.clear();
-        } else if owners.iter().any(|owner| *owner != me && state.is_whole(*owner, partition)) {
-            versions.retain(|version| !may_be_purged(version));
-        } else {
-            self.doubtful += u64::from(versions.iter().any(may_be_purged));
-        }
-        if versions.len() == stored {
+        } else if !versions.iter().any(may_be_purged) {
             return None;
+        } else if state.whole_owners(partition, key.keyspace).all(|owner| owner == me) {
+            self.doubtful += 1;
+            return None;
+        } else {
+            versions.retain(|version| !may_be_purged(version));
+            batch.push(withheld::put(engine_key, value));
+            self.withheld += 1;
         }
-        self.removed += 1;
         let (table, key) = (Table::Records, Bytes::copy_from_slice(engine_key));
         Some(match versions.is_empty() {
             true => Change::Delete { table, key },

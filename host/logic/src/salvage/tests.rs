@@ -141,16 +141,21 @@ fn outdated() -> Salvage {
 
 #[test]
 fn an_outdated_record_below_the_watermark_stays_only_without_a_whole_owner() {
-    for (rebuilt, removed, doubtful) in [(&[1, 2][..], 1, 0), (&[1, 2, 3], 0, 1)] {
+    for (rebuilt, withheld, doubtful) in [(&[1, 2][..], 1, 0), (&[1, 2, 3], 0, 1)] {
         let (disk, state) = (Disk::default(), purged_with(rebuilt));
         put_record(&disk, &state, "maybe purged", 5);
         put_record(&disk, &state, "recent", 6);
         outdated().write(&disk).unwrap();
-        assert_eq!(outdated().finish(&disk, &state, NodeId(1)), Ok(Sifted { removed, doubtful }));
+        assert_eq!(outdated().finish(&disk, &state, NodeId(1)), Ok(Sifted { withheld, doubtful }));
         assert_eq!(
             [disk.record(&key("maybe purged")).is_empty(), disk.record(&key("recent")).is_empty()],
-            [removed == 1, false]
+            [withheld == 1, false]
         );
         assert_eq!(Salvage::read(&disk), Ok(None));
+        let partition = key("maybe purged").place(state.partition_bits).partition;
+        assert_eq!(super::withheld::read(&disk, partition, &[]).unwrap().0.len() as u64, withheld);
+        let stored_key = [&[0x81][..], &key("maybe purged").engine_key(state.partition_bits)].concat();
+        assert_eq!(super::withheld::discard(&disk, partition, &[]), Ok((withheld == 1).then(|| stored_key.into())));
+        assert_eq!(super::withheld::read(&disk, partition, &[]), Ok((Vec::new(), None)));
     }
 }

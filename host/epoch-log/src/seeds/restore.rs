@@ -3,12 +3,12 @@
 //! The node may have acknowledged entries that it no longer has. It must not help to elect a leader that lacks them. So
 //! it needs a bound on what it has acknowledged: from the leader, or else from its own file with the vote.
 
-use super::codec::{decode, encode};
-use super::identity::Identity;
-use super::member_file;
-use super::options::{Options, StartError};
-use super::storage::{Acknowledged, AppliedState, LogId, Vote, replace_all};
-use super::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};
+use crate::codec::{decode, encode};
+use crate::identity::Identity;
+use crate::identity::member_file;
+use crate::options::{Options, StartError};
+use crate::storage::{Acknowledged, AppliedState, LogCopy, LogId, Vote};
+use crate::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_logic::cluster::State;
@@ -29,19 +29,19 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 const LOST_ENTRIES_MAX: u64 = 1_000;
 
 /// Replaces the epoch log in the store. Returns the last entry that this node may have acknowledged.
-pub(super) async fn restore(options: &Options) -> Result<Option<LogId>, StartError> {
+pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartError> {
     let node = options.node;
     let known = options.directory.as_deref().and_then(member_file::read);
     if let Some((identity, _)) = known.as_ref().filter(|(identity, _)| identity.node != node) {
         return Err(StartError::OtherNode { directory_of: identity.node, node });
     }
     let own_vote = options.directory.as_deref().and_then(Acknowledged::read).filter(|_| known.is_some());
-    let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, applied)| &*applied.state));
+    let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, copy)| &*copy.applied.state));
     addresses.remove(&options.addresses.peer);
-    let known = known.map(|(_, applied)| applied);
-    let cluster = known.as_ref().map(|known| known.state.cluster);
+    let known = known.map(|(_, copy)| copy);
+    let cluster = known.as_ref().map(|known| known.applied.state.cluster);
     let alone = known.and_then(|known| without_leader(node, known, own_vote));
-    let (applied, acknowledged) = match alone {
+    let (copy, acknowledged) = match alone {
         None if addresses.is_empty() => return Err(StartError::NoCluster),
         None => ask_leader(options, addresses, cluster).await?,
         Some(alone) if addresses.is_empty() => alone,
@@ -49,7 +49,8 @@ pub(super) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
     };
     let Acknowledged { vote, last_log } = acknowledged.merged(own_vote.unwrap_or_default());
     // With a committed vote for itself, the node would go on as the leader of that term.
-    replace_all(options.store.as_ref(), &applied, Vote { committed: false, ..vote })?;
+    copy.restore(options.store.as_ref(), Vote { committed: false, ..vote })?;
+    let applied = copy.applied;
     let directory = applied.state.members.get(&node).map_or(0, |member| member.directory);
     Identity { node, directory, cluster: applied.state.cluster, founder: false }.save(options.store.as_ref())?;
     Ok(last_log)
@@ -62,15 +63,13 @@ fn peers(node: NodeId, seeds: &[String], state: Option<&State>) -> BTreeSet<Stri
 }
 
 /// What a node can start from without a leader. The only voter gives up the entries that it has lost.
-fn without_leader(
-    node: NodeId,
-    mut known: AppliedState,
-    acknowledged: Option<Acknowledged>,
-) -> Option<(AppliedState, Acknowledged)> {
-    let applied = known.applied?;
-    if !known.membership.voter_ids().eq([node.0]) || acknowledged.is_some_and(|own| own.last_log <= known.applied) {
-        return Some((known, acknowledged?));
+fn without_leader(node: NodeId, copy: LogCopy, acknowledged: Option<Acknowledged>) -> Option<(LogCopy, Acknowledged)> {
+    let is_complete = acknowledged.is_some_and(|own| own.last_log <= copy.last_log());
+    if is_complete || !copy.applied.membership.voter_ids().eq([node.0]) {
+        return Some((copy, acknowledged?));
     }
+    let mut known = copy.applied;
+    let applied = known.applied?;
     let last = acknowledged
         .and_then(|own| own.last_log)
         .unwrap_or(LogId { index: applied.index + LOST_ENTRIES_MAX, ..applied });
@@ -80,7 +79,7 @@ fn without_leader(
     // No learner has an entry with this index, so each gets a snapshot.
     known.applied = Some(LogId { index: last.index + 1, ..last });
     let acknowledged = Acknowledged { vote: Vote::new(last.leader_id.term + lost, node.0), last_log: known.applied };
-    Some((known, acknowledged))
+    Some((LogCopy { applied: known, entries: Vec::new() }, acknowledged))
 }
 
 /// Asks until a node of `cluster` gives a permit.
@@ -88,7 +87,7 @@ async fn ask_leader(
     options: &Options,
     mut addresses: BTreeSet<String>,
     cluster: Option<u128>,
-) -> Result<(AppliedState, Acknowledged), StartError> {
+) -> Result<(LogCopy, Acknowledged), StartError> {
     let request = RebuildCall::Permit(options.node);
     let ask = async |address: String, pause| {
         sleep(pause).await;
@@ -104,7 +103,7 @@ async fn ask_leader(
                 let applied = AppliedState::decode(&state).map_err(|error| StartError::Raft(error.to_string()))?;
                 return match (cluster, applied.state.cluster) {
                     (Some(ours), theirs) if ours != theirs => Err(StartError::OtherCluster { address, ours, theirs }),
-                    _ => Ok((applied, acknowledged)),
+                    _ => Ok((LogCopy { applied, entries: Vec::new() }, acknowledged)),
                 };
             }
             Ok(Permit::Refused(reason)) => return Err(StartError::NoRebuild(reason)),

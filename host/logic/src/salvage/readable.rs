@@ -5,10 +5,11 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::ControlFlow;
 
-/// How often a range with damage at both ends is halved, and how many ranges are halved in all. Each half costs two
-/// reads that may fail.
+/// Ranges with damage at both ends are halved. These limit how often one range is halved, how often in a row without
+/// finding a readable part, and how many ranges in all.
 const DEPTH_MAX: u32 = 48;
-const HALVINGS_MAX: u32 = 2_048;
+const FRUITLESS_MAX: u32 = 8;
+const HALVINGS_MAX: u32 = 4_096;
 
 /// A range of keys. Without an end, it reaches to the end of the table.
 pub(super) type KeyRange = (Vec<u8>, Option<Vec<u8>>);
@@ -20,20 +21,36 @@ pub(super) type Take<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), StoreEr
 pub(super) fn read(old: &dyn Read, table: Table, start: &[u8], take: Take<'_>) -> Result<Vec<KeyRange>, StoreError> {
     let mut unreadable = Vec::new();
     // The largest ranges come first, so that one lost file does not use up all halvings.
-    let mut ranges = VecDeque::from([((start.to_vec(), None), 0)]);
+    let damaged = read_from_both_ends(old, table, (start.to_vec(), None), take)?;
+    let mut ranges = VecDeque::from_iter(damaged.map(|range| (range, 0, 0)));
     let mut halvings = 0;
-    while let Some((range, depth)) = ranges.pop_front() {
-        let Some(rest) = read_from_one_end(old, table, range, false, take)? else { continue };
-        let Some((start, end)) = read_from_one_end(old, table, rest, true, take)? else { continue };
-        match middle(&start, end.as_deref()).filter(|_| depth < DEPTH_MAX && halvings < HALVINGS_MAX) {
-            Some(middle) => {
-                halvings += 1;
-                ranges.extend([(start, Some(middle.clone())), (middle, end)].map(|half| (half, depth + 1)));
-            }
-            None => unreadable.push((start, end)),
+    while let Some(((start, end), depth, fruitless)) = ranges.pop_front() {
+        let goes_on = depth < DEPTH_MAX && fruitless < FRUITLESS_MAX && halvings < HALVINGS_MAX;
+        let Some(middle) = middle(&start, end.as_deref()).filter(|_| goes_on) else {
+            unreadable.push((start, end));
+            continue;
+        };
+        halvings += 1;
+        let halves = [(start, Some(middle.clone())), (middle, end)];
+        let mut rests = Vec::new();
+        for half in halves.clone() {
+            rests.extend(read_from_both_ends(old, table, half, take)?);
         }
+        let fruitless = if rests == halves { fruitless + 1 } else { 0 };
+        ranges.extend(rests.into_iter().map(|rest| (rest, depth + 1, fruitless)));
     }
     Ok(unreadable)
+}
+
+/// Returns the part of a range from its first damage to its last.
+fn read_from_both_ends(
+    old: &dyn Read,
+    table: Table,
+    range: KeyRange,
+    take: Take<'_>,
+) -> Result<Option<KeyRange>, StoreError> {
+    let rest = read_from_one_end(old, table, range, false, take)?;
+    rest.map_or(Ok(None), |rest| read_from_one_end(old, table, rest, true, take))
 }
 
 /// Reads a range until the engine fails, and returns the rest of it.

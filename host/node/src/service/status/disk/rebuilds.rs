@@ -6,7 +6,7 @@ use mks_logic::cluster::{Loss, State};
 use mks_logic::model::id::NodeId;
 
 /// One warning for each member whose rebuild is requested or has not ended.
-pub(super) fn progress(state: &State) -> impl Iterator<Item = Warning> {
+pub(in crate::service::status) fn progress(state: &State) -> impl Iterator<Item = Warning> {
     let rebuilds = &state.rebuilds;
     let describe = |node: &NodeId| {
         if rebuilds.turns.contains(node) {
@@ -24,7 +24,7 @@ pub(super) fn progress(state: &State) -> impl Iterator<Item = Warning> {
     state.members.keys().filter_map(describe).map(|text| Code::Rebuilding.warn(text, "mks moves --watch"))
 }
 
-pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
+pub(in crate::service::status) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let held = handle.lifecycle.rebuild_held.load_full();
     let held = held.map(|why| Code::RebuildWaits.warn_on(handle.node, why.as_str(), SHOW_LOG));
     let lost = state.rebuilds.losses.iter().filter_map(|(id, loss)| Some(lost(&state.keyspaces.get(id)?.name, loss)));

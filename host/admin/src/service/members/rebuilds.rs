@@ -1,7 +1,7 @@
 //! Requests the rebuild of a member, and lists the rebuilds that have not ended.
 
-use super::AdminService;
-use super::rights::signer_and_message;
+use crate::service::AdminService;
+use crate::service::rights::signer_and_message;
 use mks_format::fault::Fault;
 use mks_logic::cluster::{Entry, RebuildChange, State};
 use mks_logic::model::id::NodeId;
@@ -9,7 +9,10 @@ use mks_proto::v1::{NodeRebuild, RebuildAction, RebuildNodeRequest, RebuildNodeR
 use tonic::Request;
 
 impl AdminService {
-    pub(super) async fn rebuild(&self, request: Request<RebuildNodeRequest>) -> Result<RebuildNodeResponse, Fault> {
+    pub(in crate::service) async fn rebuild(
+        &self,
+        request: Request<RebuildNodeRequest>,
+    ) -> Result<RebuildNodeResponse, Fault> {
         let (sign, RebuildNodeRequest { node, action }) = signer_and_message(request);
         let node = NodeId(node);
         let change = match RebuildAction::try_from(action) {
@@ -25,7 +28,7 @@ impl AdminService {
     }
 }
 
-pub(super) fn progress(state: &State) -> Vec<NodeRebuild> {
+pub(in crate::service) fn progress(state: &State) -> Vec<NodeRebuild> {
     let rebuilds = &state.rebuilds;
     let describe = |node: &NodeId| {
         let (state, partitions, left) = match rebuilds.running(*node) {

@@ -3,8 +3,8 @@
 //! fjall ends a file only at the end of a data block, which holds about 250 tombstones. If these hide large values, one
 //! block spans several files of the last level. A tombstone with a key as long as a block ends that block early.
 
-use super::levels::{LAST_LEVEL, level_files};
-use super::{catch_corruption, read_error};
+use crate::engines::fjall::levels::{LAST_LEVEL, level_files};
+use crate::engines::fjall::{catch_corruption, read_error};
 use fjall::{Keyspace, Slice};
 use mks_logic::port::StoreError;
 use std::hash::{BuildHasher as _, RandomState};
