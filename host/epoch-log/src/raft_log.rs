@@ -75,7 +75,8 @@ impl RaftLog {
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         // A store that has lost its log can't show which process ran last. It counts only after its rebuild.
         let boot_ids = if options.has_lost_log { BootIds::default() } else { boot_ids };
-        let log = log.with_vote_file(VoteFile::new(options.directory.clone()), lost_up_to).await?;
+        let vote_file = Arc::new(VoteFile::new(options.directory.clone(), machine.image().applied));
+        let log = log.with_vote_file(Arc::clone(&vote_file), lost_up_to).await?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
         let leadership = Leadership::default();
@@ -102,7 +103,7 @@ impl RaftLog {
             info!(cluster = format!("{:032x}", identity.cluster), "creating a cluster");
         }
         let core = Arc::new(SharedLog {
-            member_file: options.directory.clone().map(MemberFile::new).map(Arc::new),
+            member_file: options.directory.clone().map(|directory| Arc::new(MemberFile::new(directory, vote_file))),
             options,
             raft,
             machine,

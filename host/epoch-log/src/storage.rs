@@ -20,6 +20,7 @@ use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::port::{Durability, Store, StoreError};
 use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageError, StorageIOError};
 use std::io::Cursor;
+use std::path::Path;
 use std::sync::Arc;
 
 openraft::declare_raft_types!(
@@ -46,16 +47,10 @@ pub(super) struct LogCopy {
 }
 
 impl LogCopy {
-    /// Copies the state that Raft has applied, and the later entries in `store`.
-    pub(super) fn of(machine: &Machine, store: &dyn Store) -> Result<Self, StoreError> {
-        let applied = machine.image();
-        let next = applied.applied.map_or(0, |applied| applied.index + 1);
-        let mut entries = log::entries_from(store, next)?;
-        // A snapshot may have come meanwhile.
-        if entries.first().is_some_and(|first| first.log_id.index != next || Some(first.log_id) < applied.applied) {
-            entries.clear();
-        }
-        Ok(Self { applied, entries })
+    /// `applied`, and the entries after it that the file with the vote in `directory` has.
+    pub(super) fn of(applied: AppliedState, directory: &Path) -> Self {
+        let entries = applied.applied.and_then(|last| vote_file::entries_after(directory, last));
+        Self { applied, entries: entries.unwrap_or_default() }
     }
 
     pub(super) fn last_log(&self) -> Option<LogId> {

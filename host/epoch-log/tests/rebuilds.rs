@@ -27,6 +27,12 @@ async fn give_directory(cluster: &mut Cluster, node: u64, directory: &Path) -> V
     fs::read(directory.join("member")).unwrap()
 }
 
+/// Sets the cluster state in `directory` back, and leaves no entry in the file with the vote.
+fn lose_entries(directory: &Path, earlier: &[u8]) {
+    fs::write(directory.join("member"), earlier).unwrap();
+    fs::OpenOptions::new().write(true).open(directory.join("vote")).unwrap().set_len(64).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_has_lost_an_entry_elects_no_node_that_lacks_it() {
     let (mut cluster, directory) = (Cluster::new(3).formed().await, tempfile::tempdir().unwrap());
@@ -35,7 +41,7 @@ async fn a_voter_that_has_lost_an_entry_elects_no_node_that_lacks_it() {
     propose_with_retry(&cluster.logs[&2], create("kept")).await;
     cluster.kill(1).await;
     cluster.kill(2).await;
-    fs::write(directory.path().join("member"), earlier).unwrap();
+    lose_entries(directory.path(), &earlier);
     cluster.heal();
     start_in(&mut cluster, 2, directory.path(), true).await;
     cluster.makes_calls(3, Kind::Vote, 40).await;
@@ -61,7 +67,7 @@ async fn the_only_voter_repeats_no_epoch_and_no_incarnation_that_it_has_lost() {
     give_directory(&mut cluster, 1, directory.path()).await;
     let (epoch, incarnation) = (cluster.state(1).epoch, cluster.incarnations(1)[&1]);
     cluster.kill(1).await;
-    fs::write(directory.path().join("member"), earlier).unwrap();
+    lose_entries(directory.path(), &earlier);
     start_in(&mut cluster, 1, directory.path(), true).await;
     assert!(cluster.converged().await.epoch > epoch && cluster.incarnations(1)[&1] > incarnation);
 }

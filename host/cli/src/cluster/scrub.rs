@@ -33,8 +33,8 @@ pub(crate) async fn scrub(client: &Client, args: &ScrubArgs, output: &Output) ->
 fn ensure_readable(done: &ScrubProgress) -> anyhow::Result<()> {
     anyhow::ensure!(
         done.unreadable == 0,
-        "the storage engine can't read {} buckets. Their records were neither checked nor repaired; check the disk, \
-         and replace the node",
+        "the storage engine can't read {} buckets. Their records were neither checked nor repaired. Check the disk; \
+         `mks doctor` shows how the node rebuilds its store",
         done.unreadable
     );
     Ok(())

@@ -16,6 +16,7 @@ use mks_logic::cluster::RebuildScope;
 use mks_sandbox::{Sandbox, SandboxOptions};
 use mks_server::adapters::{self, Chosen};
 use mks_settings::{Config, Flag, Sources};
+use mks_store::rebuild::Order;
 use mks_store::{Difference, Engine, Migrated, Options, Stack, SwapProgress, TableCompared, TableDigest, Verified};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -126,6 +127,12 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
     ensure_on_disk(&config)?;
     let _lock = mks_server::lock(&config.node.data_dir)?;
     let Chosen { options, adapters, .. } = adapters::choose(&config, &*sandbox(&config)?)?;
+    let found = mks_store::stack_of(&options.directory);
+    if let (None, Ok(Some(found))) = (&place.config, &found) {
+        let hint = "name the node's configuration with --config";
+        check_from(&adapters.stack(&options), found).context(hint)?;
+    }
+    let had_order = Order::read(&options.directory).is_some();
     mks_server::order_by_hand(&config, &options)?;
     let bar = progress("copying", None);
     let copied = mks_store::rebuild::copy(&options, &adapters, &mut |entries| {
@@ -133,10 +140,16 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
         true
     });
     bar.finish_and_clear();
+    if copied.is_err() && !had_order {
+        Order::withdraw(&options.directory).context("the copy has failed, and its order can't be removed")?;
+    }
     let copied =
         copied.map_err(anyhow::Error::from)?.context("an earlier rebuild has its copy ready; start the node")?;
     let (entries, aside) = (copied.entries, mks_store::rebuild::damaged_stores(&options.directory));
     let (is_complete, text) = match &copied.salvage.scope {
+        _ if matches!(found, Ok(None)) => {
+            (false, "This directory had NO store: check its path, unless the disk is new")
+        }
         RebuildScope::Partitions(lost) if lost.is_empty() => (true, "No record is missing"),
         RebuildScope::Partitions(_) => (false, "Some records were not readable"),
         RebuildScope::Everything => (false, "Any record may be missing, or be an earlier one"),

@@ -36,9 +36,10 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
         return Err(StartError::OtherNode { directory_of: identity.node, node });
     }
     let own_vote = options.directory.as_deref().and_then(Acknowledged::read).filter(|_| known.is_some());
-    let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, copy)| &*copy.applied.state));
+    let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, applied)| &*applied.state));
     addresses.remove(&options.addresses.peer);
-    let known = known.map(|(_, copy)| copy);
+    let known =
+        known.zip(options.directory.as_deref()).map(|((_, applied), directory)| LogCopy::of(applied, directory));
     let cluster = known.as_ref().map(|known| known.applied.state.cluster);
     let alone = known.and_then(|known| without_leader(node, known, own_vote));
     let (copy, acknowledged) = match alone {

@@ -9,11 +9,10 @@ pub(crate) fn with_checksum(content: &[u8]) -> Vec<u8> {
     [&xxh3_64(content).to_le_bytes(), content].concat()
 }
 
-/// The content of a file. `None` if the file is missing or damaged.
-pub(crate) fn read(path: &Path) -> Option<Vec<u8>> {
-    let bytes = fs::read(path).ok()?;
+/// The bytes after the checksum, if they match it.
+pub(crate) fn checked(bytes: &[u8]) -> Option<&[u8]> {
     let (checksum, content) = bytes.split_first_chunk()?;
-    (u64::from_le_bytes(*checksum) == xxh3_64(content)).then(|| content.to_vec())
+    (u64::from_le_bytes(*checksum) == xxh3_64(content)).then_some(content)
 }
 
 /// Replaces a file. A crash leaves the old content or the new one.

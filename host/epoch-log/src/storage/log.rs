@@ -68,10 +68,10 @@ impl LogStore {
     /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to `lost_up_to`.
     pub(crate) async fn with_vote_file(
         self,
-        vote_file: VoteFile,
+        vote_file: Arc<VoteFile>,
         lost_up_to: Option<LogId>,
     ) -> Result<Self, StoreError> {
-        let log = Self { vote_file: Arc::new(vote_file), ..self };
+        let log = Self { vote_file, ..self };
         let vote = log.read(VOTE, "vote").await?.unwrap_or_default();
         log.commit(Vec::new(), Acknowledged { vote, last_log: log.ends().last.max(lost_up_to) }).await?;
         Ok(log)
@@ -84,7 +84,7 @@ impl LogStore {
             if !batch.is_empty() {
                 store.apply(batch, Durability::Sync)?;
             }
-            vote_file.raise(acknowledged)
+            vote_file.raise(acknowledged, |index| entries_from(store, index))
         })
         .await
     }
@@ -143,7 +143,7 @@ pub(super) fn replacement(
     Ok(changes)
 }
 
-pub(super) fn entries_from(store: &dyn Store, index: u64) -> Result<Vec<RaftEntry>, StoreError> {
+fn entries_from(store: &dyn Store, index: u64) -> Result<Vec<RaftEntry>, StoreError> {
     let mut entries = Vec::new();
     scan(store, index, u64::MAX, |entry, _| {
         entries.push(entry);

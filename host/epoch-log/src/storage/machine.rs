@@ -119,7 +119,7 @@ impl Machine {
         self.published.subscribe()
     }
 
-    pub(super) fn image(&self) -> AppliedState {
+    pub(crate) fn image(&self) -> AppliedState {
         self.image.lock().clone()
     }
 

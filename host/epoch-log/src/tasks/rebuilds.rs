@@ -7,7 +7,6 @@ use crate::storage::Acknowledged;
 use crate::wire::Permit;
 use mks_logic::cluster::{Entry, RebuildChange, Refusal};
 use mks_logic::model::id::NodeId;
-use openraft::metrics::RaftDataMetrics;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +21,13 @@ pub(crate) async fn keep_member_file(core: Arc<SharedLog>) {
     let mut metrics = core.raft.data_metrics();
     let mut saved = None;
     loop {
-        let RaftDataMetrics { last_applied, last_log, .. } = *metrics.borrow_and_update();
-        let ends = Some((last_applied, last_log));
-        if ends == saved {
+        let applied = metrics.borrow_and_update().last_applied;
+        if applied == saved {
             if metrics.changed().await.is_err() {
                 return;
             }
         } else if save_member_file(&core).await {
-            saved = ends;
+            saved = applied;
             sleep(PAUSE).await;
         } else {
             sleep(RETRY_PAUSE).await;
@@ -40,8 +38,8 @@ pub(crate) async fn keep_member_file(core: Arc<SharedLog>) {
 /// Returns false if the files can't be written.
 pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
     let Some(file) = core.member_file.clone() else { return true };
-    let (identity, machine, store) = (core.identity(), core.machine.clone(), Arc::clone(&core.options.store));
-    let written = tokio::task::spawn_blocking(move || file.write(&identity, &machine, store.as_ref())).await;
+    let (identity, applied) = (core.identity(), core.machine.image());
+    let written = tokio::task::spawn_blocking(move || file.write(&identity, &applied)).await;
     let Ok(Err(error)) = written else { return true };
     tracing::debug!(%error, "the cluster state has no current copy outside the store");
     false

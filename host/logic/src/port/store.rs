@@ -325,7 +325,7 @@ pub enum StoreError {
     Corrupt(String),
     /// A fatal error, such as a failed fsync, left the storage engine in an unknown state. The failed store call is
     /// never retried.
-    #[error("the store has stopped: {0}. Restart the node; it recovers from what is on the disk")]
+    #[error("the store has stopped: {0}")]
     Fatal(String),
     /// A transient I/O error.
     #[error("the store could not read or write: {0}")]

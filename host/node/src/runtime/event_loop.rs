@@ -60,7 +60,7 @@ pub enum ExitReason {
     #[error("stopped")]
     Stopped,
     /// The store has failed permanently, or a disk thread has panicked.
-    #[error("{0}")]
+    #[error("{0}. Restart the node; it recovers from what is on the disk")]
     StoreBroken(String),
     /// The cluster has admitted a newer process with this node's id.
     #[error(

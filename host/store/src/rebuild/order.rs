@@ -35,6 +35,14 @@ impl Order {
         Some(Self { reason: reason.trim_end().to_owned(), is_requested: has(REQUESTED), is_outdated: !has(CURRENT) })
     }
 
+    /// Removes the order of the store in `directory`.
+    ///
+    /// # Errors
+    /// If the file can't be removed.
+    pub fn withdraw(directory: &Path) -> io::Result<()> {
+        fs::remove_file(path(directory))
+    }
+
     /// Stores this order for the store in `directory`, which may be open or missing.
     ///
     /// # Errors

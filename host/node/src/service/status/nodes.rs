@@ -3,7 +3,7 @@
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::{MemberState, Region, State};
+use mks_logic::cluster::{MemberState, REBUILD_LEVEL, Region, State};
 use mks_logic::model::id::NodeId;
 
 /// The command that shows whether NTP synchronizes the clock.
@@ -50,18 +50,22 @@ fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: Option
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
+    let new_disk = format!("If it has a new disk: mks node rebuild {lost}, and start it");
+    let new_disk = (state.level >= REBUILD_LEVEL && !state.rebuilds.requested.contains(&node)).then_some(new_disk);
     let Some(fresh) = fresh else {
-        let steps = vec![format!("If its disk is lost: mks node leave {lost} --dead")];
+        let steps =
+            [format!("If it is lost for good: mks node leave {lost} --dead")].into_iter().chain(new_disk).collect();
         return Warning { steps, ..Code::NodeDown.warn_on(node, text, command) };
     };
     let replacement = match state.members.contains_key(&NodeId(fresh)) {
         true => format!("use node {fresh}, which has joined and owns nothing"),
         false => format!("start a new node with node.id = {fresh}, an empty data directory and no bootstrap"),
     };
-    let steps = vec![
-        format!("If its disk is lost: {replacement}"),
+    let mut steps = vec![
+        format!("If it is lost for good: {replacement}"),
         format!("Then give it the data of {node}: mks node replace {lost} --by {fresh} --wait"),
     ];
+    steps.extend(new_disk);
     Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }
 }
 

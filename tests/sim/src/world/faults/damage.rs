@@ -74,6 +74,9 @@ impl World {
             return false;
         }
         let boot_id = self.machine(id).damage.boot_id.filter(|_| !self.node_rng.chance(RESTART_PERCENT));
+        // The late request of an earlier process may have fenced this one.
+        let boot_id =
+            boot_id.filter(|boot_id| !state.superseded.get(&id).is_some_and(|fenced| fenced.contains(boot_id)));
         if !boot_id.is_some_and(|boot_id| state.rebuilds.has_begun(id, boot_id)) {
             let boot_id = boot_id.unwrap_or_else(|| self.draw_boot_id());
             let now_us = self.sim.now_us;

@@ -13,7 +13,9 @@ pub(in crate::service::status) fn progress(state: &State) -> impl Iterator<Item 
             return Some(format!("{node} copies what is readable into a new store, and serves nothing meanwhile"));
         }
         if rebuilds.requested.contains(node) {
-            return Some(format!("{node} was asked to rebuild its store. It begins when it runs and has its turn"));
+            return Some(format!(
+                "{node} was asked to rebuild its store. It begins when it runs; `mks doctor` says what else it waits for"
+            ));
         }
         let rebuild = rebuilds.running(*node)?;
         let (left, all) = (rebuild.waits.len(), rebuild.partitions);
@@ -34,8 +36,8 @@ pub(in crate::service::status) fn warnings(handle: &Handle, state: &State) -> Ve
 fn lost(keyspace: &str, Loss { partitions, nodes, .. }: &Loss) -> Warning {
     let owners = Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ");
     let text = format!(
-        "keyspace {keyspace:?} may have lost acknowledged writes in {} partitions: a whole write quorum had damage \
-         there. The damaged stores are kept on {owners}",
+        "keyspace {keyspace:?} may have lost acknowledged writes and deletes in {} partitions: a whole write quorum \
+         had damage there. The damaged stores are kept on {owners}",
         partitions.len()
     );
     let accept =
