@@ -147,8 +147,8 @@ impl Salvage {
 
     /// Ends the salvage, once `state` shows that the rebuild has begun. The digests must be loaded only afterwards.
     ///
-    /// An outdated store may have values whose deletes were purged. So this [withholds](withheld) the versions up to the
-    /// GC watermark, if a whole owner is left: every owner had all of those. It removes what `me` does not own.
+    /// An outdated store may have values whose deletes were purged. So this [withholds](withheld) the versions up to
+    /// the GC watermark, if a whole owner is left: every owner had all of those. It removes what `me` does not own.
     ///
     /// # Errors
     /// When the store can't read or write. The next call starts over.

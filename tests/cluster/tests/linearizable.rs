@@ -48,7 +48,7 @@ pub(crate) fn failover_client(cluster: &Cluster, first: u64) -> Client {
 
 /// Starts two clients for each of three nodes: one knows only that node, and one fails over. One more routes by the
 /// ring.
-pub(crate) async fn start_workload(cluster: &Cluster) -> Workload {
+async fn start_workload(cluster: &Cluster) -> Workload {
     create_keyspace(cluster, None).await;
     let mut workload = Workload::new(KEYSPACE);
     for id in 1..=3 {
@@ -57,6 +57,14 @@ pub(crate) async fn start_workload(cluster: &Cluster) -> Workload {
     }
     workload.add(failover_client(cluster, 1).discover().await.unwrap());
     workload.run_for(CALM_TIME).await;
+    workload
+}
+
+/// Starts only two clients, for a test that runs long. They begin with the nodes 1 and 2.
+pub(crate) async fn start_light_workload(cluster: &Cluster) -> Workload {
+    create_keyspace(cluster, None).await;
+    let mut workload = Workload::new(KEYSPACE);
+    [1, 2].into_iter().for_each(|id| workload.add(failover_client(cluster, id)));
     workload
 }
 

@@ -65,7 +65,8 @@ impl LogStore {
         Ok(Self { store, ends: Arc::new(Mutex::new(ends)), vote_file: Arc::default() })
     }
 
-    /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to `lost_up_to`.
+    /// Repeats the vote and the last entry in `vote_file` from now on. The file also covers the entries up to
+    /// `lost_up_to`.
     pub(crate) async fn with_vote_file(
         self,
         vote_file: Arc<VoteFile>,

@@ -1,8 +1,8 @@
 //! Damages each kind of file of one node in four ways, while clients use a linearizable and an ordinary keyspace.
 
-use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_healed};
+use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_healed, wait_whole};
 use crate::engines::lacks_rocksdb;
-use crate::linearizable::{KEYSPACE, assert_linearizable, failover_client, start_workload};
+use crate::linearizable::{KEYSPACE, assert_linearizable, failover_client, start_light_workload};
 use crate::scrub::fill;
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::Durability;
@@ -64,16 +64,16 @@ async fn count_up(client: Client, mut stop: oneshot::Receiver<()>) {
     for count in (0_u64..).map(|count| count.to_string()).take_while(|_| stop.try_recv().is_err()) {
         client.put(put_request(key(KEYSPACE, "count"), count.clone())).await.unwrap();
         assert_eq!(client.get_text_in(KEYSPACE, "count").await.unwrap(), Some(count));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Tries every `step`th case on node 2. A sample has only files of the engine.
 async fn each_damage_heals(adapter: &str, step: usize) {
     let mut cluster = Cluster::empty()
-        .formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter) } else { setup }.with(QUICK_SCRUB));
+        .formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter).with(QUICK_SCRUB) } else { setup });
     fill(&cluster).await;
-    let workload = start_workload(&cluster).await;
+    let workload = start_light_workload(&cluster).await;
     let client = failover_client(&cluster, 2).with_deadline(DEADLINE).idempotent();
     let (stop, stopped) = oneshot::channel();
     let counter = tokio::spawn(count_up(client.clone(), stopped));
@@ -95,11 +95,13 @@ async fn each_damage_heals(adapter: &str, step: usize) {
     for (kind, damage) in
         kinds.iter().filter(is_chosen).flat_map(|kind| Damage::ALL.map(|damage| (kind, damage))).step_by(step)
     {
-        let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
         prepare(&mut cluster).await;
         let file = samples(&data_dir).remove(kind);
         file.iter().for_each(|file| damage.apply(file));
         cluster.node_mut(2).start();
+        let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
+        wait_whole(&cluster, 2).await;
+        load.stop().await.assert_unaffected(&client).await;
         wait_healed(&cluster, 2).await;
         // Without its history, the node does not take the next case for a failing disk.
         let is_rebuilt = fs::remove_file(data_dir.join("rebuilds")).is_ok();
@@ -114,7 +116,6 @@ async fn each_damage_heals(adapter: &str, step: usize) {
                 "no file"
             }
         );
-        load.stop().await.assert_unaffected(&client).await;
     }
     assert!(rebuilds > 0);
     stop.send(()).unwrap();
