@@ -240,10 +240,13 @@ impl Disk {
         state.unsynced = Default::default();
     }
 
-    /// Replaces all data by those of a salvage, which may lack the records `lost`.
+    /// Replaces all data by those of a salvage, which may lack the records `lost`, and those that it does not have.
     pub(crate) fn replace_by_salvage(&self, salvage: &Self, lost: &BTreeSet<Bytes>) {
+        let before = self.state().rows[Table::Records as usize].clone();
         self.roll_back_to(salvage);
-        self.state().corrupted.extend(lost.iter().cloned());
+        let after = self.state().rows[Table::Records as usize].clone();
+        let changed = before.into_iter().filter(|(key, value)| after.get(key) != Some(value)).map(|(key, _)| key);
+        self.state().corrupted.extend(changed.chain(lost.iter().cloned()));
     }
 
     /// Returns a record as it was written, without injected I/O errors or corruption.
