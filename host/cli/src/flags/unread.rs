@@ -7,7 +7,7 @@ use super::given::{Invocation, label};
 use crate::ui::failure::Failure;
 
 /// The commands that call no node. In these lists, a name includes its subcommands.
-const OFFLINE: [&str; 25] = [
+const OFFLINE: [&str; 26] = [
     "demo",
     "start",
     "config",
@@ -33,6 +33,7 @@ const OFFLINE: [&str; 25] = [
     "storage migrate",
     "storage verify",
     "storage promote",
+    "storage rebuild",
 ];
 /// The commands whose requests carry a session token.
 const WITH_SESSION: [&str; 13] =
