@@ -9,7 +9,9 @@ use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
 use mks::service::view::{NodeView, SlowCause, Slowness};
 use mks_format::warning::Code;
-use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing};
+use mks_logic::cluster::{
+    Entry, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing,
+};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::replica::moves::{MoveDirection, MoveError, Moving, Phase};
@@ -142,6 +144,17 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::DiskFull, Code::EngineMemoryFull]).await;
 }
 
+async fn of_rebuilds(seen: &mut Seen) {
+    let node = FakeNode::start().await;
+    node.handle.lifecycle.rebuild_held.store(Some(Arc::new("The rebuild waits for that of n2".into())));
+    let loss = Loss { partitions: [PartitionId(1)].into(), nodes: [NodeId(2)].into(), epoch: Epoch(1) };
+    node.log.edit(|state| {
+        state.rebuilds.turns.insert(NodeId(2));
+        state.rebuilds.losses.insert(KeyspaceId(1), loss);
+    });
+    seen.everywhere(&node, &[Code::Rebuilding, Code::RebuildWaits, Code::DataLost]).await;
+}
+
 async fn of_resources(seen: &mut Seen) {
     let site = Arc::new(Site { memory_bytes_max: Some(1 << 20), ..Site::default() });
     let node = FakeNode::start_with(|handle| handle.site = site).await;
@@ -215,6 +228,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     of_the_cluster(&mut seen).await;
     of_disks_and_plugins(&mut seen).await;
     of_regions(&mut seen).await;
+    of_rebuilds(&mut seen).await;
     of_resources(&mut seen).await;
     of_backups(&mut seen).await;
     of_security(&mut seen).await;
