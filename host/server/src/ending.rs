@@ -6,7 +6,7 @@ use mks_logic::cluster::Refusal;
 use mks_logic::model::id::NodeId;
 use tokio::sync::watch;
 
-/// The cluster has rejected this data directory, or the node can't heal its store. A restart alone can't help.
+/// The cluster has rejected this data directory. A restart alone can't help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Expelled(pub(super) String);

@@ -72,6 +72,18 @@ fn damage_in(error: &anyhow::Error) -> Option<(String, bool)> {
     }
 }
 
+/// The rebuild that a running node needs.
+fn due_order(handle: &Handle, state: &State) -> Option<Order> {
+    if state.rebuilds.requested.contains(&handle.node) {
+        return Some(requested(false));
+    }
+    let scrubbed = || turn::blocks_rebuilds(handle).then(|| "a damaged record has no whole copy".to_owned());
+    // A crash may have come between the turn and its order.
+    let interrupted = || state.rebuilds.turns.contains(&handle.node).then(|| "a rebuild was interrupted".to_owned());
+    let reason = handle.store_stats().damage.or_else(scrubbed).or_else(interrupted)?;
+    Some(Order { reason, is_requested: false, is_outdated: false })
+}
+
 impl Rebuilder {
     pub(super) fn new(config: &Config, store: &Options, lifecycle: Arc<Lifecycle>) -> Self {
         Self {
@@ -126,19 +138,11 @@ impl Rebuilder {
             }
             this.write_order(&order)
         });
-        match ordered.await {
-            Ok(restart) => restart.into(),
-            Err(brake) if brake.needs_person() => Expelled(format!("{failure}. {brake}")).into(),
-            Err(brake) => anyhow!("{failure}. {brake}"),
-        }
+        ordered.await.map_or_else(|brake| anyhow!("{failure}. {brake}"), Into::into)
     }
 
     async fn is_requested(&self, wire: &dyn Wire, state: Option<&State>) -> bool {
-        let mut seeds = self.seeds.clone();
-        seeds.retain(|seed| {
-            state.and_then(|state| state.members.get(&self.node)).is_none_or(|me| me.addresses.peer != *seed)
-        });
-        mks_epoch_log::is_rebuild_requested(wire, self.node, &seeds, state).await
+        mks_epoch_log::is_rebuild_requested(wire, self.node, &self.seeds, state).await
     }
 
     async fn order_after_refusal(&self, wire: &dyn Wire, state: Option<&State>) -> Option<Order> {
@@ -195,19 +199,9 @@ impl Rebuilder {
             let state = handle.state.load_full();
             if has_damaged_stores && !state.rebuilds.needs_damaged_store(self.node) {
                 has_damaged_stores = false;
-                match self.on_disk(|this| remove_damaged_stores(&this.store.directory)).await {
-                    Ok(()) => info!("the rebuild has ended, and the old store is deleted"),
-                    Err(error) => warn!(%error, "the old store can't be deleted; the next start tries again"),
-                }
+                self.remove_damaged_stores().await;
             }
-            let automatic = |reason| Order { reason, is_requested: false, is_outdated: false };
-            let order = match state.rebuilds.requested.contains(&self.node) {
-                true => Some(requested(false)),
-                false => handle.store_stats().damage.map(automatic),
-            };
-            // A crash may have come between the turn and its order.
-            let order = order.or_else(|| state.rebuilds.turns.contains(&self.node).then(|| requested(false)));
-            let outcome = match order.filter(|_| !self.lifecycle.is_draining()) {
+            let outcome = match due_order(handle, &state).filter(|_| !self.lifecycle.is_draining()) {
                 Some(order) => self.order_in_turn(handle, state, order, &mut turn).await.map(Some),
                 None => Ok(None),
             };
@@ -223,6 +217,13 @@ impl Rebuilder {
         }
     }
 
+    async fn remove_damaged_stores(&self) {
+        match self.on_disk(|this| remove_damaged_stores(&this.store.directory)).await {
+            Ok(()) => info!("the rebuild has ended, and the old store is deleted"),
+            Err(error) => warn!(%error, "the old store can't be deleted; the next start tries again"),
+        }
+    }
+
     async fn order_in_turn(
         &self,
         handle: &Handle,
@@ -230,7 +231,9 @@ impl Rebuilder {
         order: Order,
         turn: &mut Turn,
     ) -> Result<Restart, Brake> {
-        let (known, checked) = (Arc::clone(&state), order.clone());
+        let (known, mut checked) = (Arc::clone(&state), order.clone());
+        // The other members wait for a node that has its turn, so only a lack of space may hold it back.
+        checked.is_requested |= state.rebuilds.turns.contains(&self.node);
         self.on_disk(move |this| brakes::check(this.node, &this.data_dir, &this.store, Some(&known), &checked)).await?;
         turn.take(handle, &state, order.is_requested).await?;
         self.on_disk(move |this| this.write_order(&order)).await

@@ -47,6 +47,14 @@ impl GuardedStore {
         })
     }
 
+    /// The first damage that a read or a compaction has met.
+    fn damage(&self) -> Option<String> {
+        self.writer.health.damage().or_else(|| match self.reclaimer.stats().failure {
+            Some(StoreError::Corrupt(why)) => Some(why),
+            _ => None,
+        })
+    }
+
     /// The latest state of the engine. Also checks the engine's background threads, so that a node without writes
     /// notices their failure.
     fn latest(&self) -> GuardedView<'_, &dyn Engine> {
@@ -120,7 +128,7 @@ impl Store for GuardedStore {
 
     fn find_damage(&self, goes_on: &dyn Fn() -> bool) -> Option<String> {
         let Writer { engine, health, .. } = &*self.writer;
-        if self.stats().damage.is_none()
+        if self.damage().is_none()
             && !health.is_read_only()
             && let Some(failure) = engine.background_failure()
         {
@@ -130,7 +138,7 @@ impl Store for GuardedStore {
                 _ => Table::ALL.into_iter().try_for_each(|table| engine.scan(table, &[], None, &mut visit)),
             }));
         }
-        self.stats().damage
+        self.damage()
     }
 
     fn stats(&self) -> StoreStats {
@@ -143,10 +151,7 @@ impl Store for GuardedStore {
             free: self.writer.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.space.level()),
             disk: self.writer.disk.as_ref().and_then(|disk| disk.space.disk_space()),
             memory: self.writer.engine.memory(),
-            damage: self.writer.health.damage().or_else(|| match &reclaim.failure {
-                Some(StoreError::Corrupt(why)) => Some(why.clone()),
-                _ => None,
-            }),
+            damage: self.damage(),
             batches: self.writer.written.load(Ordering::Relaxed),
             fsyncs: self.writer.fsyncs.load(Ordering::Relaxed),
             stall_us: self.writer.stall_us.load(Ordering::Relaxed),

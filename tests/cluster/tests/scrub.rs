@@ -74,6 +74,14 @@ pub(crate) fn put(store: &dyn Store, key: Bytes, value: Vec<u8>) {
     store.apply(vec![change], Durability::Sync).expect("the write succeeds");
 }
 
+/// Makes key number `i` of a stopped node fail the record's checksum, but not the engine's.
+pub(crate) fn damage_record(node: &mut Node, i: usize) {
+    let store = store(node);
+    let (engine_key, mut value) = stored(&*store, i);
+    *value.last_mut().expect("a record has bytes") ^= 0x10;
+    put(&*store, engine_key, value);
+}
+
 /// Runs `mks --json scrub` on a node.
 pub(crate) fn scrub(node: &Node) -> serde_json::Value {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "scrub"]);
@@ -91,12 +99,7 @@ async fn a_corrupt_record_is_reported_and_repaired_from_the_other_owners() {
     let mut cluster = Cluster::configured(3, QUIET);
     fill(&cluster).await;
     cluster.node_mut(2).terminate();
-    let store = store(cluster.node_mut(2));
-    let (engine_key, mut value) = stored(&*store, 7);
-    let last = value.len() - 1;
-    value[last] ^= 0x10;
-    put(&*store, engine_key, value);
-    drop(store);
+    damage_record(cluster.node_mut(2), 7);
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     cluster

@@ -6,10 +6,16 @@ use crate::ui::output::Output;
 use crate::ui::units;
 use clap::Args;
 use mks_client::{Channel, Client, Retry};
+use mks_format::warning::Code;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DiskFault, ScrubProgress, ScrubRequest, ScrubStatus};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const START_WAIT: Duration = Duration::from_secs(60);
+const START_POLL: Duration = Duration::from_millis(250);
 
 /// `mks scrub`
 #[derive(Clone, Debug, Args)]
@@ -22,11 +28,27 @@ pub(crate) struct ScrubArgs {
 pub(crate) async fn scrub(client: &Client, args: &ScrubArgs, output: &Output) -> Result<(), Failure> {
     let partition = args.partition;
     let ask = |mut admin: AdminClient<Channel>| async move { admin.scrub(ScrubRequest { partition }).await };
+    wait_while_starting(client, output).await;
     // A scrub is idempotent, so the call may be retried.
     let steps = client.admin(Retry::Read, ask).await?;
     let last = follow(steps, "checking", "scrub", |step: &ScrubProgress| step.left).await?;
     output.result(&progress_json(&last), |_| progress_text(&last))?;
     Ok(ensure_readable(&last)?)
+}
+
+/// A scrub that finds damage makes the node restart, and the operator's next one may meet that start.
+async fn wait_while_starting(client: &Client, output: &Output) {
+    let starting = [Code::StoreOpening, Code::NoCluster, Code::DigestsLoading, Code::PluginsLoading].map(Code::word);
+    let (began, mut is_announced) = (Instant::now(), output.is_json());
+    while began.elapsed() < START_WAIT
+        && let Ok(status) = client.status().await
+        && status.warning_details.iter().any(|warning| starting.contains(&warning.code.as_str()))
+    {
+        if !std::mem::replace(&mut is_announced, true) {
+            output.remark("the node is starting; the scrub waits for it");
+        }
+        sleep(START_POLL).await;
+    }
 }
 
 /// Fails if the scrub has skipped records, which it can neither check nor repair.

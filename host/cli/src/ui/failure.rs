@@ -26,7 +26,7 @@ pub enum Failure {
     /// The command timed out while the work continues in the cluster.
     #[error("{0}")]
     Unfinished(String),
-    /// The cluster no longer accepts the node that was started, or the node can't heal its store.
+    /// The cluster no longer accepts the node that was started.
     #[error(transparent)]
     Expelled(Expelled),
     /// `mks doctor` found problems. Holds the highest severity among them.

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-/// How long a node asks for the leader's word before it relies on its own file, which an old copy has too.
+/// How long a node waits for a leader before it relies on its own files. Those may be of an old copy.
 const LEADER_WAIT: Duration = Duration::from_secs(8);
 const ANSWER_WAIT: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_millis(300);
@@ -57,10 +57,11 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
     Ok(last_log)
 }
 
+/// The addresses of the `seeds` and of the members in `state`, without that of `node`.
 fn peers(node: NodeId, seeds: &[String], state: Option<&State>) -> BTreeSet<String> {
-    let members = state.into_iter().flat_map(|state| state.members.iter());
-    let members = members.filter(|(other, _)| **other != node).map(|(_, member)| &member.addresses.peer);
-    members.chain(seeds).filter(|address| !address.is_empty()).cloned().collect()
+    let members = state.into_iter().flat_map(|state| state.members.values()).map(|member| &member.addresses.peer);
+    let own = state.and_then(|state| state.members.get(&node)).map(|member| &member.addresses.peer);
+    members.chain(seeds).filter(|address| !address.is_empty() && Some(*address) != own).cloned().collect()
 }
 
 /// What a node can start from without a leader. The only voter gives up the entries that it has lost.

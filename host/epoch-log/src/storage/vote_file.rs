@@ -1,8 +1,8 @@
 //! Repeats the vote and the id of the last entry in a file outside the store, before Raft acknowledges them.
 //!
-//! A voter whose store is damaged then still knows what others rely on. That part has a fixed size and is overwritten
-//! in place, so it needs no further space. A second part has the entries that the file with the cluster state still
-//! lacks. Each part has its own checksum.
+//! A voter whose store is damaged then still knows what others rely on. The file has two parts, each with a checksum.
+//! The first has the vote and the id. It has a fixed size, so a full disk can't refuse it. The second has the entries
+//! that the file with the cluster state still lacks.
 
 use super::files;
 use super::{LogId, RaftEntry, Vote};

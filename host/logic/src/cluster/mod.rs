@@ -52,7 +52,7 @@ pub use level::{
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
 pub use membership::plan::{Load, Plan};
-pub use membership::rebuilds::{Loss, Rebuild, RebuildChange, RebuildScope, Rebuilds};
+pub use membership::rebuilds::{Loss, Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
 pub use membership::region_plan::RegionDryRun;
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;

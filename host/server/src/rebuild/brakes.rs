@@ -56,13 +56,6 @@ pub(super) enum Brake {
     NoTurn(ProposeError),
 }
 
-impl Brake {
-    /// Whether a restart alone can't release this brake.
-    pub(super) const fn needs_person(&self) -> bool {
-        matches!(self, Self::InMemory | Self::UnknownCluster | Self::OldLevel | Self::Alone | Self::Repeated(_))
-    }
-}
-
 /// Checks what this node can know by itself. `state` is the latest cluster state that it has.
 pub(super) fn check(
     node: NodeId,

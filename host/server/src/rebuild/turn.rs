@@ -12,6 +12,11 @@ use std::time::{Duration, Instant};
 const FAILING_MAX: Duration = Duration::from_secs(5);
 const SILENT_MAX: Duration = Duration::from_secs(600);
 
+/// Whether scrub has a damaged record for which the rebuilds of other owners wait, and which it can't repair.
+pub(super) fn blocks_rebuilds(handle: &Handle) -> bool {
+    handle.view.load().scrub.stats.needs_rebuild
+}
+
 #[derive(Default)]
 pub(super) struct Turn {
     /// The node for whose rebuild this one waits, the partitions that it still lacks, and since when it lacks these.
@@ -44,6 +49,9 @@ impl Turn {
         let Some(rebuild) = state.rebuilds.running(other).filter(|_| !state.rebuilds.turns.contains(&other)) else {
             return false;
         };
+        if blocks_rebuilds(handle) {
+            return true;
+        }
         let left = rebuild.waits.len();
         let earlier = self.awaited.filter(|(node, then, _)| (*node, *then) == (other, left));
         let waited = self.awaited.insert(earlier.unwrap_or((other, left, Instant::now()))).2.elapsed();

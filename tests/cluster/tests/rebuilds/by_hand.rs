@@ -1,6 +1,6 @@
 //! The cases that are no damage or need a person, and the commands for them.
 
-use super::{EXPELLED, PLAIN_FJALL, doctor, put_with_w, ruin, wait_healed};
+use super::{FAILED, PLAIN_FJALL, doctor, put_with_w, ruin, wait_healed};
 use crate::scrub::fill;
 use mks_tests_cluster::{Cluster, TextClient as _, copy_directory, definition, mks_at, mks_json, mks_slow};
 use std::fs;
@@ -87,7 +87,7 @@ async fn a_disk_that_fails_a_third_time_needs_a_person() {
         assert!(doctor(&cluster).contains("DISK_CORRUPT"), "{}", doctor(&cluster));
     }
     damage(&mut cluster);
-    assert_eq!(cluster.node_mut(2).wait_exit().code(), EXPELLED);
+    assert_eq!(cluster.node_mut(2).wait_exit().code(), FAILED);
     assert!(cluster.node(2).log_tail().contains("mks node rebuild 2"), "{}", cluster.node(2).log_tail());
     request(&cluster, 2);
     cluster.node_mut(2).start();

@@ -1,11 +1,11 @@
 //! Damage on several nodes, or on the only one: no acknowledged write is lost that some disk still has.
 
 use super::{
-    EXPELLED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_whole,
+    FAILED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_whole,
 };
 use crate::engines::lacks_rocksdb;
 use crate::purging::{epoch, watermark};
-use crate::scrub::{KEYS, fill, held};
+use crate::scrub::{KEYS, damage_record, fill, held};
 use mks_tests_cluster::{Cluster, Node, SMALL_BITCASK, TextClient as _, mks_at, mks_json, mks_slow};
 use std::fs;
 use std::time::Duration;
@@ -45,6 +45,20 @@ async fn assert_both_keys_return(mut cluster: Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_in_doubt_is_not_ready_until_the_owners_that_it_needs_are_back() {
+    let mut cluster = with_two_copies().await;
+    ruin(cluster.node(2));
+    cluster.nodes().take(2).for_each(Node::start);
+    let address = cluster.node(2).client_address().to_string();
+    let waits = async |_: &Cluster| mks_at(&address, &["status"]).text().contains("NOT serving: node 2 rebuilds");
+    cluster.eventually("node 2 waits for node 3", waits).await;
+    assert!(!cluster.node(2).is_ready());
+    cluster.node_mut(3).start();
+    wait_whole(&cluster, 2).await;
+    assert_eq!(held(&cluster.node(2).client()).await, KEYS);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_with_damage_in_different_keys_heal_each_other() {
     let cluster = with_two_copies().await;
     flip_in(cluster.node(1), "<first><first>");
@@ -61,9 +75,11 @@ async fn a_majority_of_the_voters_returns_from_stores_that_do_not_open() {
     assert_both_keys_return(cluster).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost() {
-    let mut cluster = Cluster::with(&[PLAIN_FJALL; 3]);
+/// Three stopped nodes whose records are all below the GC watermark.
+async fn below_the_watermark() -> Cluster {
+    // A repaired record is served once no write can be in flight.
+    let config = "[limits]\ndeadline_max_ms = 10000\nsync_answer_ms = 5000";
+    let mut cluster = Cluster::empty().formed(3, |_, setup| setup.with_adapter(PLAIN_FJALL).with(config));
     fill(&cluster).await;
     let written_in = epoch(cluster.node(1)) as f64;
     let is_below = async |cluster: &Cluster| {
@@ -73,6 +89,30 @@ async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost()
     };
     cluster.eventually("the watermark has passed all records", is_below).await;
     cluster.nodes().for_each(|node| assert!(node.terminate().success()));
+    cluster
+}
+
+async fn assert_all_keys_return_in_doubt(cluster: &Cluster) {
+    for id in 1..=3 {
+        wait_whole(cluster, id).await;
+        assert_eq!(held(&cluster.node(id).client()).await, KEYS);
+    }
+    assert!(doctor(cluster).contains("DATA_LOST"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_withheld_record_returns_if_the_last_whole_owner_cannot_read_its_copy() {
+    let mut cluster = below_the_watermark().await;
+    damage_record(cluster.node_mut(3), 7);
+    [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
+    cluster.nodes().for_each(Node::start);
+    assert_all_keys_return_in_doubt(&cluster).await;
+    assert!(cluster.node(3).log().contains("a damaged record has no whole copy"), "{}", cluster.node(3).log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost() {
+    let mut cluster = below_the_watermark().await;
     fs::remove_dir_all(cluster.node(3).data_dir()).unwrap();
     [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
     cluster.nodes().take(2).for_each(Node::start);
@@ -80,11 +120,7 @@ async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost()
     assert!(cluster.node(1).log().contains(&format!("withheld={KEYS}")), "{}", cluster.node(1).log_tail());
     assert_eq!(mks_json(&cluster.addresses(), &["node", "rebuild", "3"])["state"], "requested");
     cluster.node_mut(3).start();
-    for id in 1..=3 {
-        wait_whole(&cluster, id).await;
-        assert_eq!(held(&cluster.node(id).client()).await, KEYS);
-    }
-    assert!(doctor(&cluster).contains("DATA_LOST"));
+    assert_all_keys_return_in_doubt(&cluster).await;
 }
 
 /// Removes the files of a single node that end in `lost`, and gets its records back.
@@ -101,7 +137,7 @@ async fn a_single_node_recovers(adapter: &str, lost: &str) {
     let files = super::files_below(&cluster.node(1).data_dir().join("store/live/engine"));
     files.iter().filter(|file| file.to_string_lossy().ends_with(lost)).for_each(|file| fs::remove_file(file).unwrap());
     cluster.node_mut(1).start();
-    assert_eq!(cluster.node_mut(1).wait_exit().code(), EXPELLED);
+    assert_eq!(cluster.node_mut(1).wait_exit().code(), FAILED);
     assert!(cluster.node(1).log_tail().contains("mks storage rebuild"), "{}", cluster.node(1).log_tail());
 
     let copied = mks_slow(&["storage", "rebuild", "--config", cluster.node(1).config_path().to_str().unwrap()]);

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 const PLAIN_FJALL: &str = "[{ name = 'fjall', options = { compression = 'none' } }]";
 /// A scrub meets each damage within seconds.
 const QUICK_SCRUB: &str = "[limits]\nscrub_period_ms = 1500";
-const EXPELLED: Option<i32> = Some(7);
+/// The exit code of a damaged node that needs a person. After a 7, scripts may delete the data directory.
+const FAILED: Option<i32> = Some(1);
 
 fn files_below(directory: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());

@@ -3,7 +3,7 @@
 use crate::service::AdminService;
 use crate::service::rights::signer_and_message;
 use mks_format::fault::Fault;
-use mks_logic::cluster::{Entry, RebuildChange, State};
+use mks_logic::cluster::{Entry, RebuildChange, RebuildStage, State};
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::{NodeRebuild, RebuildAction, RebuildNodeRequest, RebuildNodeResponse};
 use tonic::Request;
@@ -29,12 +29,11 @@ impl AdminService {
 }
 
 pub(in crate::service) fn progress(state: &State) -> Vec<NodeRebuild> {
-    let rebuilds = &state.rebuilds;
     let describe = |node: &NodeId| {
-        let (state, partitions, left) = match rebuilds.running(*node) {
-            _ if rebuilds.turns.contains(node) => ("copying", 0, 0),
-            _ if rebuilds.requested.contains(node) => ("requested", 0, 0),
-            running => running.map(|rebuild| ("fetching", rebuild.partitions, rebuild.waits.len() as u32))?,
+        let (state, partitions, left) = match state.rebuilds.stage(*node)? {
+            RebuildStage::Requested => ("requested", 0, 0),
+            RebuildStage::Copying => ("copying", 0, 0),
+            RebuildStage::Fetching { partitions, left } => ("fetching", partitions, left),
         };
         Some(NodeRebuild { node: node.0, state: state.into(), partitions, left })
     };

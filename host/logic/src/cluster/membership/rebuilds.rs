@@ -63,6 +63,19 @@ pub struct Loss {
     pub epoch: Epoch,
 }
 
+/// How far a rebuild has come that has not ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RebuildStage {
+    Requested,
+    /// The member stops, or copies its store.
+    Copying,
+    /// The member still lacks `left` of the partitions that were in doubt.
+    Fetching {
+        partitions: u32,
+        left: u32,
+    },
+}
+
 /// The rebuilds of all members.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rebuilds {
@@ -85,6 +98,19 @@ impl Rebuilds {
     #[must_use]
     pub fn running(&self, node: NodeId) -> Option<&Rebuild> {
         self.latest.get(&node).filter(|rebuild| !rebuild.waits.is_empty())
+    }
+
+    /// `None` if no rebuild of `node` is requested or running.
+    #[must_use]
+    pub fn stage(&self, node: NodeId) -> Option<RebuildStage> {
+        if self.turns.contains(&node) {
+            return Some(RebuildStage::Copying);
+        }
+        if self.requested.contains(&node) {
+            return Some(RebuildStage::Requested);
+        }
+        let Rebuild { partitions, waits, .. } = self.running(node)?;
+        Some(RebuildStage::Fetching { partitions: *partitions, left: waits.len() as u32 })
     }
 
     /// Whether `id` is the latest rebuild of `node`.

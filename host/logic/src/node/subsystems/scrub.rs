@@ -64,6 +64,9 @@ pub struct ScrubStats {
     /// The number of damaged records that this node can't serve yet. The repair of each record waits for responses from
     /// the other owners, or for in-flight writes to reach them.
     pub waiting: u64,
+    /// Whether a damaged record has no whole copy, while other owners are rebuilt. Only a rebuild of this node can
+    /// repair it.
+    pub needs_rebuild: bool,
 }
 
 /// What scrub needs from anti-entropy and from partition moves.

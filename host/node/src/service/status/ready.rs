@@ -1,5 +1,6 @@
 //! The readiness check.
 
+use super::disk::rebuilds;
 use super::nodes::SHOW_CLOCK;
 use super::{regions, speed};
 use crate::service::handle::Handle;
@@ -10,7 +11,7 @@ use std::sync::atomic::Ordering;
 /// Why load balancers should send this node no requests. `None`: it is ready.
 #[must_use]
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
-    not_serving(handle).or_else(|| speed::not_ready(handle))
+    not_serving(handle).or_else(|| speed::not_ready(handle)).or_else(|| rebuilds::not_ready(handle))
 }
 
 /// Why this node refuses requests, or soon will.

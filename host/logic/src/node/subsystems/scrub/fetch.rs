@@ -26,6 +26,10 @@ pub(super) struct Fetch {
     /// Whether an owner that stores the whole partition has answered. An owner that is still fetching the partition
     /// can't prove that the record does not exist.
     is_reliable: bool,
+    /// Whether such an owner could read its copy, or knows that it has none.
+    has_whole_copy: bool,
+    /// Whether an owner has answered that it rebuilds the partition.
+    has_rebuilding_owner: bool,
     /// When this node stops waiting for the other owners' copies of the damaged record.
     pub(super) deadline: MonoUs,
 }
@@ -78,8 +82,15 @@ impl Scrubber {
         }
         let tag = cx.serial.tag();
         let deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
-        let fetch =
-            Fetch { key: key.clone(), unanswered: others.clone(), found: Vec::new(), is_reliable: false, deadline };
+        let fetch = Fetch {
+            key: key.clone(),
+            unanswered: others.clone(),
+            found: Vec::new(),
+            is_reliable: false,
+            has_whole_copy: false,
+            has_rebuilding_owner: false,
+            deadline,
+        };
         self.fetches.insert(tag, fetch);
         Some(Action::Fetch { tag, owners: others, key })
     }
@@ -110,12 +121,14 @@ impl Scrubber {
         match outcome {
             ReadOutcome::Record(record) if fetch.unanswered.remove(&from) => {
                 fetch.is_reliable |= serves_reads;
+                fetch.has_whole_copy |= serves_reads;
                 fetch.found.push(record);
             }
             // The responding owner's copy of the record is damaged too, or its rebuild waits for this repair. The
             // comparison that follows a repair brings what that owner has.
-            ReadOutcome::Refused(Refused::DamagedRecord | Refused::Rebuilding) => {
+            ReadOutcome::Refused(refused @ (Refused::DamagedRecord | Refused::Rebuilding)) => {
                 fetch.is_reliable |= serves_reads;
+                fetch.has_rebuilding_owner |= refused == Refused::Rebuilding;
                 fetch.unanswered.remove(&from);
             }
             ReadOutcome::Record(_) | ReadOutcome::Digest(_) => {}
@@ -125,6 +138,13 @@ impl Scrubber {
             }
         }
         if !fetch.unanswered.is_empty() {
+            return None;
+        }
+        // A rebuilding owner may withhold the last readable copy, and would discard it after a comparison with this
+        // node. It serves that copy only if this node stops counting as whole too.
+        if fetch.has_rebuilding_owner && !fetch.has_whole_copy {
+            self.stats.needs_rebuild = true;
+            self.give_up_fetch(cx, tag);
             return None;
         }
         let policy = cx.view.state.keyspaces.get(&fetch.key.keyspace)?.policy();

@@ -3,7 +3,7 @@
 
 use super::faults::FaultKind;
 use super::{DiskFault, ScrubStats};
-use crate::cluster::MemberState;
+use crate::cluster::{MemberState, Rebuild};
 use crate::index::digest::key_hash;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
@@ -20,6 +20,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica::merge_writes;
 use crate::testing::{FakeResolver, PARTITION_BITS, job, key, version};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 const KEYS: u64 = 60;
@@ -176,6 +177,28 @@ fn a_restore_does_not_wait_for_a_dead_owner() {
     assert_eq!((stats(&cluster, 2).restored, stats(&cluster, 2).waiting), (1, 0));
     let (doubtful, bits) = (key("key 7").place(PARTITION_BITS).partition, PARTITION_BITS);
     assert!(!cluster.nodes[&NodeId(2)].0.scrub.may_lack_writes_in(doubtful, bits));
+}
+
+/// Starts a rebuild of each of the nodes `rebuilt`, while node 2 has a damaged record.
+fn damaged_beside_rebuilds(rebuilt: &[u64]) -> TestCluster {
+    let mut cluster = equal(&limits());
+    cluster.disk(2).damage(&key("key 7"));
+    cluster.disk(2).restart();
+    let waits = BTreeSet::from([key("key 7").place(PARTITION_BITS).partition]);
+    let rebuild = Rebuild { id: 1, began: cluster.state.epoch, receipts_lost_ms: 0, partitions: 1, waits };
+    cluster.state.rebuilds.latest.extend(rebuilt.iter().map(|id| (NodeId(*id), rebuild.clone())));
+    cluster.publish_state();
+    scrub(&mut cluster, 2);
+    cluster.advance(1_000);
+    cluster
+}
+
+#[test]
+fn a_damaged_record_needs_a_rebuild_only_if_no_whole_owner_is_left() {
+    let seen = stats(&damaged_beside_rebuilds(&[3]), 2);
+    assert_eq!((seen.restored, seen.needs_rebuild), (1, false));
+    let seen = stats(&damaged_beside_rebuilds(&[1, 3]), 2);
+    assert_eq!((seen.restored, seen.needs_rebuild, seen.waiting), (0, true, 1));
 }
 
 #[test]

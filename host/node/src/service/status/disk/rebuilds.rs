@@ -1,29 +1,41 @@
 //! Warnings about rebuilds, and about the data that they could not bring back.
 
 use crate::service::handle::Handle;
+use crate::service::view::PeerView;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::{Loss, State};
+use mks_logic::cluster::{Loss, RebuildStage, State};
 use mks_logic::model::id::NodeId;
 
 /// One warning for each member whose rebuild is requested or has not ended.
 pub(in crate::service::status) fn progress(state: &State) -> impl Iterator<Item = Warning> {
-    let rebuilds = &state.rebuilds;
-    let describe = |node: &NodeId| {
-        if rebuilds.turns.contains(node) {
-            return Some(format!("{node} copies what is readable into a new store, and serves nothing meanwhile"));
+    state.members.keys().filter_map(|node| Some(rebuilding(*node, state.rebuilds.stage(*node)?)))
+}
+
+fn rebuilding(node: NodeId, stage: RebuildStage) -> Warning {
+    let text = match stage {
+        RebuildStage::Requested => format!(
+            "{node} was asked to rebuild its store. It begins when it runs; `mks doctor` says what else it waits for"
+        ),
+        RebuildStage::Copying => {
+            format!("{node} copies what is readable into a new store, and serves nothing meanwhile")
         }
-        if rebuilds.requested.contains(node) {
-            return Some(format!(
-                "{node} was asked to rebuild its store. It begins when it runs; `mks doctor` says what else it waits for"
-            ));
-        }
-        let rebuild = rebuilds.running(*node)?;
-        let (left, all) = (rebuild.waits.len(), rebuild.partitions);
-        Some(format!(
-            "{node} rebuilds its store: it counts in no quorum of {left} of {all} partitions until it has fetched them"
-        ))
+        RebuildStage::Fetching { partitions, left } => format!(
+            "{node} rebuilds its store: it counts in no quorum of {left} of {partitions} partitions until it has \
+             fetched them"
+        ),
     };
-    state.members.keys().filter_map(describe).map(|text| Code::Rebuilding.warn(text, "mks moves --watch"))
+    Code::Rebuilding.warn(text, "mks moves --watch")
+}
+
+/// The warning about this node's rebuild, if a whole member can take its clients.
+///
+/// A rolling restart waits for `/ready`, and must not stop another owner while this one counts in no quorum.
+pub(in crate::service::status) fn not_ready(handle: &Handle) -> Option<Warning> {
+    let state = handle.state.load();
+    let stage = state.rebuilds.stage(handle.node).filter(|stage| *stage != RebuildStage::Requested)?;
+    let is_whole = |peer: &PeerView| state.has_living(peer.node) && state.rebuilds.stage(peer.node).is_none();
+    let has_substitute = handle.view.load().peers.iter().any(|peer| peer.is_reachable() && is_whole(peer));
+    has_substitute.then(|| rebuilding(handle.node, stage))
 }
 
 pub(in crate::service::status) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
