@@ -96,11 +96,18 @@ pub fn merge_writes_shadowed(
     let (mut outcomes, mut stats, mut replays) = merge_group(ports, jobs, shadows, fsync);
     let is_full =
         |outcome: &WriteOutcome| matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::MemoryFull));
-    if jobs.len() > 1 && outcomes.iter().any(is_full) && !outcomes.iter().any(WriteOutcome::is_stored) {
-        // A full store refused the whole group commit. Retry each write alone, because some may fit. For example, a
-        // delete must not fail because it was grouped with an insert.
-        stats = MergeStats::default();
-        for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| is_full(outcome)) {
+    let is_crowded = |outcome: &WriteOutcome| {
+        matches!(outcome, WriteOutcome::Refused(Refused::TooManySiblings | Refused::ContextTooLarge))
+    };
+    // A full store refuses a whole group commit, and a full record all writes of its key. Some of them may fit alone.
+    // For example, a delete must not fail because it was grouped with an insert.
+    let has_no_space = jobs.len() > 1 && outcomes.iter().any(is_full) && !outcomes.iter().any(WriteOutcome::is_stored);
+    if has_no_space || outcomes.iter().filter(|outcome| is_crowded(outcome)).count() > 1 {
+        if has_no_space {
+            stats = MergeStats::default();
+        }
+        let may_fit = |outcome: &WriteOutcome| is_full(outcome) || is_crowded(outcome);
+        for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| may_fit(outcome)) {
             let (alone, its, tried) = merge_group(ports, slice::from_ref(job), shadows, Fsync::Later);
             alone.into_iter().for_each(|of_it| *outcome = of_it);
             stats += its;

@@ -140,6 +140,19 @@ fn siblings_are_bounded_until_a_write_supersedes_them() {
 }
 
 #[test]
+fn one_write_too_many_does_not_fail_the_others_of_its_commit() {
+    let disk = Disk::default();
+    let jobs = Vec::from_iter((0..=SIBLINGS_MAX as u64).map(|at| local_write(10 + at, "v", &Context::default())));
+    let mut outcomes = commit_group(&disk, &jobs);
+    assert_eq!(outcomes.pop(), Some(WriteOutcome::Refused(Refused::TooManySiblings)));
+    assert!(outcomes.iter().all(WriteOutcome::is_stored), "{outcomes:?}");
+    let (seen, context) = read(&disk);
+    assert_eq!(seen.len(), SIBLINGS_MAX);
+    assert!(commit_group(&disk, &[local_write(200, "all of them", &context)])[0].is_stored());
+    assert_eq!(read(&disk).0, ["all of them"]);
+}
+
+#[test]
 fn a_context_with_a_future_dot_is_refused_and_changes_nothing() {
     let disk = Disk::default();
     commit_group(&disk, &[local_write(10, "milk", &Context::default())]);
