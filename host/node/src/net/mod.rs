@@ -26,6 +26,7 @@ pub use unread::{Pool, Reservation, Unread};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};
 use mks_tls::{Port, Stream};
+use socket2::{SockRef, TcpKeepalive};
 use spare::SpareConnections;
 use std::future::Future;
 use std::io;
@@ -44,6 +45,25 @@ pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The pause after `accept` fails, which is usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// TCP probes a connection that is silent for this long, and again after each [`PROBE_INTERVAL`].
+const PROBE_AFTER: Duration = Duration::from_secs(20);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+const PROBES: u32 = 4;
+/// A connection ends if its other side takes no data and answers no probe for this long.
+#[cfg(target_os = "linux")]
+const VANISHED_AFTER: Duration = PROBE_AFTER.saturating_add(PROBE_INTERVAL.saturating_mul(PROBES));
+
+/// Turns off Nagle's algorithm, and makes the kernel end the connection if the other machine vanishes. HTTP/1 has no
+/// pings, and by default TCP waits for a quarter of an hour, or without end if the connection is idle.
+fn set_options(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    let probes = TcpKeepalive::new().with_time(PROBE_AFTER).with_interval(PROBE_INTERVAL).with_retries(PROBES);
+    socket.set_tcp_keepalive(&probes)?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(VANISHED_AFTER))?;
+    stream.set_nodelay(true)
+}
 
 /// Whether a connection is within the limit of its port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,8 +134,8 @@ pub async fn accept<F, Fut>(
                 continue;
             }
         };
-        // Setting `TCP_NODELAY` fails only if the connection is already closed.
-        if stream.set_nodelay(true).is_err() {
+        // That fails only if the connection is already closed.
+        if set_options(&stream).is_err() {
             continue;
         }
         // Connections that have ended must not count towards the limit.
@@ -255,14 +275,17 @@ mod tests {
     use tokio::sync::mpsc;
 
     #[tokio::test]
-    async fn accepted_sockets_have_tcp_nodelay() {
+    async fn accepted_sockets_have_no_delay_and_notice_a_vanished_machine() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopping) = watch::channel(false);
         let (seen, mut nodelay) = mpsc::unbounded_channel();
         let server =
             tokio::spawn(accept(listener, Surface::Grpc, Metrics::new(), Stopping::new(stopping), move |stream, _| {
-                seen.send(stream.nodelay().unwrap()).unwrap();
+                let socket = SockRef::from(&stream);
+                #[cfg(target_os = "linux")]
+                assert_eq!(socket.tcp_user_timeout().unwrap(), Some(Duration::from_secs(40)));
+                seen.send(stream.nodelay().unwrap() && socket.keepalive().unwrap()).unwrap();
                 async {}
             }));
         let _client = TcpStream::connect(address).await.unwrap();
