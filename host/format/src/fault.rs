@@ -8,7 +8,7 @@ use crate::version::version_message;
 use bytes::Bytes;
 use mks_logic::cluster::Refusal;
 use mks_logic::protocol::error::OpError;
-use mks_proto::v1::{ErrorDetail, Version};
+use mks_proto::v1::{ErrorCause, ErrorDetail, Version};
 use tonic::Status;
 
 /// An error for a client: why the request failed, and how many replicas acknowledged it anyway.
@@ -35,6 +35,8 @@ pub struct Fault {
     pub current: Option<Box<Version>>,
     /// Whether the value was left out of `current`.
     pub value_omitted: bool,
+    /// The special case of the reason.
+    pub cause: ErrorCause,
 }
 
 impl Fault {
@@ -51,7 +53,13 @@ impl Fault {
             session: Bytes::new(),
             current: None,
             value_omitted: false,
+            cause: ErrorCause::Other,
         }
+    }
+
+    #[must_use]
+    pub fn with_cause(self, cause: ErrorCause) -> Self {
+        Self { cause, ..self }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -138,6 +146,7 @@ impl From<Fault> for ErrorDetail {
             hints: fault.hints.into(),
             current: fault.current.map(|current| *current),
             value_omitted: fault.value_omitted,
+            cause: fault.cause.into(),
         }
     }
 }

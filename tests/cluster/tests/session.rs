@@ -58,9 +58,12 @@ async fn a_session_has_the_messages_that_clients_match() {
     let Some(Outcome::Error(error)) = result else { panic!("{result:?}") };
     assert_has(&error.message, "the operation is not put, get, ");
     assert_has(&error.message, "may be newer than this node");
+    assert_eq!(error.cause(), mks_proto::v1::ErrorCause::UnknownCall);
 
     cluster.node(1).signal("TERM");
-    assert_has(responses.message().await.unwrap_err().message(), "this node is stopping; ask another node");
+    let ended = responses.message().await.unwrap_err();
+    assert_eq!((ended.code(), ended.message()), (tonic::Code::Unavailable, "this node is stopping; ask another node"));
+    assert_eq!(mks_proto::detail_of(&ended).unwrap().cause(), mks_proto::v1::ErrorCause::Stopping);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,7 +16,9 @@ use crate::service::convert::{self, Checker};
 use crate::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
-use mks_proto::v1::{SessionOperation, SessionRequest, SessionResponse, SessionResult, Welcome, session_result};
+use mks_proto::v1::{
+    ErrorCause, ErrorDetail, SessionOperation, SessionRequest, SessionResponse, SessionResult, Welcome, session_result,
+};
 use prost::Message;
 use std::collections::VecDeque;
 use std::future::Future;
@@ -284,6 +286,12 @@ impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Stream for Sessio
             return Poll::Ready(Some(Err(status)));
         }
         let stopped = self.stopping.is_none();
-        Poll::Ready(stopped.then(|| Err(Status::unavailable("this node is stopping; ask another node"))))
+        Poll::Ready(stopped.then(|| Err(stopping_status())))
     }
+}
+
+/// Ends the session of a node that stops. Released clients match its code and its message.
+fn stopping_status() -> Status {
+    let fault = Fault::new(Reason::Busy, "this node is stopping; ask another node").with_cause(ErrorCause::Stopping);
+    mks_proto::status_of(&ErrorDetail { code: Code::Unavailable as u32, ..fault.into() })
 }

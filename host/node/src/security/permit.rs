@@ -13,6 +13,7 @@ use mks_logic::cluster::{NAME_BYTES_MAX, State};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::OperationKind;
 use mks_os::clock::wall_ms;
+use mks_proto::v1::ErrorCause;
 use std::sync::atomic::Ordering;
 
 /// An operation on a keyspace: its name in the audit log, and the right that it needs.
@@ -91,7 +92,8 @@ impl<'a> Permit<'a> {
             Rule::Unlisted => {
                 self.authenticated()?;
                 let message = "permission denied: this node does not know the method or path. Check its spelling";
-                Err(self.caller.refuse(source(), Fault::new(Reason::Forbidden, message)))
+                let fault = Fault::new(Reason::Forbidden, message).with_cause(ErrorCause::UnknownCall);
+                Err(self.caller.refuse(source(), fault))
             }
         }
     }

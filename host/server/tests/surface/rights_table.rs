@@ -102,6 +102,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
     if path.ends_with("/Unlisted") && reason(&status) == "FORBIDDEN" {
         // Clients recognize a node of an earlier release by this text.
         assert!(status.message().starts_with("permission denied: this node does not know the method"), "{status}");
+        assert_eq!(mks_proto::detail_of(&status).unwrap().cause(), mks_proto::v1::ErrorCause::UnknownCall);
     }
     assert_ne!(reason(&status), if token.is_empty() { "FORBIDDEN" } else { "UNAUTHENTICATED" }, "{path}");
     !matches!(&*reason(&status), "FORBIDDEN" | "UNAUTHENTICATED")

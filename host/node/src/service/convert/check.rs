@@ -321,7 +321,8 @@ impl<'a> Checker<'a> {
             None => Err(Fault::invalid(
                 "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if, batch_if, \
                  apply_and_view, touch or put_keeping_ttl; it may be newer than this node",
-            )),
+            )
+            .with_cause(v1::ErrorCause::UnknownCall)),
         }
     }
 

@@ -4,6 +4,7 @@ use super::Checker;
 use mks_format::fault::Fault;
 use mks_logic::cluster::{ALL_REGIONS, Keyspace, Regions};
 use mks_logic::protocol::reach::Reach;
+use mks_proto::v1::ErrorCause;
 
 /// An error repeats this many characters of an unknown name.
 const NAME_SHOWN_MAX: usize = 64;
@@ -60,4 +61,5 @@ fn unknown_region(name: &str, regions: &Regions) -> Fault {
     };
     let name: String = name.chars().take(NAME_SHOWN_MAX).collect();
     Fault::invalid(format!("there is no region {name:?}. Nothing was done; {advice}"))
+        .with_cause(ErrorCause::UnknownRegion)
 }
