@@ -3,6 +3,7 @@
 
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
 use crate::fairness::UpdatePauses;
+use crate::queues::Queues;
 use crate::transport::connect::{
     ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
 };
@@ -73,6 +74,7 @@ pub struct Client {
     /// The keyspaces whose data type was checked for [`Client::add_and_get`].
     pub(crate) counter_keyspaces: Arc<RwLock<HashSet<String>>>,
     pub(crate) update_pauses: Arc<UpdatePauses>,
+    pub(crate) queues: Arc<Queues>,
     /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
     pub(crate) leases: watch::Sender<()>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
@@ -103,6 +105,7 @@ impl Client {
             plain_keyspaces: Arc::default(),
             counter_keyspaces: Arc::default(),
             update_pauses: Arc::default(),
+            queues: Arc::default(),
             leases: watch::Sender::new(()),
             routes: None,
             session: None,

@@ -36,7 +36,13 @@ impl Client {
 
     /// Asks a node for the data type of a keyspace, once.
     async fn refuse_collection(&self, keyspace: &str) -> Result<(), Error> {
-        if self.counter_keyspaces.read().contains(keyspace) {
+        let is_checked = || self.counter_keyspaces.read().contains(keyspace);
+        if is_checked() {
+            return Ok(());
+        }
+        let deadline = self.deadline_ms.map_or(ADMIN_READ_DEADLINE, Duration::from_millis);
+        let _place = self.queues.admit_lookup(keyspace, deadline).await;
+        if is_checked() {
             return Ok(());
         }
         let ask = |mut admin: AdminClient<Channel>| async move {
@@ -49,7 +55,6 @@ impl Client {
             }
         };
         self.turn_to_fastest().await;
-        let deadline = self.deadline_ms.map_or(ADMIN_READ_DEADLINE, Duration::from_millis);
         if let Some(list) = self.admin_within(Retry::Read, Some(deadline), ask).await? {
             let mut definitions = list.keyspaces.into_iter().filter_map(|one| one.keyspace);
             let Some(found) = definitions.find(|one| one.name == keyspace) else { return Ok(()) };

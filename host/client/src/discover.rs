@@ -75,18 +75,24 @@ impl Client {
     }
 
     /// Sends a request. If a node refuses the client's region as removed, waits for the next region and sends it again.
-    pub(crate) async fn follow_region<R: Clone, T, F>(&self, request: R, send: impl Fn(R) -> F) -> Result<T, Error>
+    /// `is_named` says that the request has a region of its own.
+    pub(crate) async fn follow_region<R: Clone, T, F>(
+        &self,
+        is_named: bool,
+        request: R,
+        send: impl Fn(R) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let spare = self.region().map(|region| (region, request.clone()));
+        let spare = self.region().filter(|_| !is_named).map(|region| (region, request.clone()));
         let error = match send(request).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
         let Some((region, request)) = spare else { return Err(error) };
         // A write returns a refusal only if none of its attempts can have had an effect.
-        if is_unknown_region(&error, &region) && self.wait_for_other_region(&region).await {
+        if is_unknown_region(&error) && self.wait_for_other_region(&region).await {
             return Box::pin(send(request)).await;
         }
         Err(error)

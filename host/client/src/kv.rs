@@ -1,7 +1,7 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
 use crate::choice::{Needs, Plan};
-use crate::client::{Client, Retry};
+use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, NO_FILTERS, not_upgraded, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
@@ -9,7 +9,7 @@ use crate::resend::has_unfinished_item;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
-use crate::transport::operation::{fill_options, keys_of, mismatch, read_options, write_options};
+use crate::transport::operation::{fill_options, keys_of, mismatch, names_region, read_options, write_options};
 use crate::transport::routes::KeyspaceKind;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
@@ -95,7 +95,8 @@ impl Client {
     /// When no delete of the page is acknowledged. [`Error::may_have_happened`] shows whether keys may still be
     /// deleted. The same request continues the work.
     pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        self.follow_region(request, |request| self.delete_range_in_region(request)).await
+        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
+        self.follow_region(is_named, request, |request| self.delete_range_in_region(request)).await
     }
 
     async fn delete_range_in_region(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
@@ -154,7 +155,8 @@ impl Client {
     /// # Errors
     /// When a key is invalid, or no node answered. A node of an earlier release rejects the call.
     pub async fn get_many(&self, request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
-        self.follow_region(request, |request| self.get_many_in_region(request)).await
+        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
+        self.follow_region(is_named, request, |request| self.get_many_in_region(request)).await
     }
 
     async fn get_many_in_region(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
@@ -249,7 +251,8 @@ impl Client {
     /// When the state is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
     pub async fn put_state(&self, request: PutStateRequest) -> Result<WriteResponse, Error> {
-        self.follow_region(request, |request| self.put_state_in_region(request)).await
+        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
+        self.follow_region(is_named, request, |request| self.put_state_in_region(request)).await
     }
 
     async fn put_state_in_region(&self, mut request: PutStateRequest) -> Result<WriteResponse, Error> {
@@ -298,8 +301,9 @@ impl Client {
         }
     }
 
-    async fn call(&self, retry: Retry, operation: Operation) -> Result<Answer, Error> {
-        self.follow_region(operation, |operation| self.call_in_region(retry, operation)).await
+    async fn call(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
+        self.follow_region(names_region(&mut operation), operation, |operation| self.call_in_region(retry, operation))
+            .await
     }
 
     async fn call_in_region(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
@@ -307,6 +311,13 @@ impl Client {
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
         let kind = self.kind_of(&operation, routes.as_deref());
+        // The request id is made only after this wait. Nodes take an old id for that of a retry.
+        let _place = match keys_of(&operation).next() {
+            Some(key) if retry != Retry::Read && kind != Some(KeyspaceKind::Plain) => {
+                Some(self.queues.admit_write(key, timeout_of(deadline)).await?)
+            }
+            _ => None,
+        };
         let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
         if let Some(options) = read_options(&mut operation) {

@@ -66,6 +66,7 @@ mod error;
 mod transport;
 
 mod fairness;
+mod queues;
 mod client;
 mod choice;
 mod keyspaces;

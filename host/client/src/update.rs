@@ -1,6 +1,6 @@
 //! Read-modify-write of one key in a linearizable keyspace, by compare-and-set.
 
-use crate::client::Client;
+use crate::client::{Client, timeout_of};
 use crate::error::Error;
 use crate::message::request::{get_request, if_absent, if_revision, put_request};
 use bytes::Bytes;
@@ -21,8 +21,8 @@ impl Client {
     /// Only the result of the last call is stored. As with a put, the new value gets the keyspace's default lifetime.
     /// [`Self::update_keeping_ttl`] keeps the value's own.
     ///
-    /// After an update that met a conflict, this client's next update of the key pauses briefly, so that other clients
-    /// get their turn.
+    /// Updates of one client and key take turns after a conflict. The client's next update of that key then pauses
+    /// briefly, so that other clients get their turn too.
     ///
     /// ```no_run
     /// # async fn example(client: mks_client::Client) -> Result<(), mks_client::Error> {
@@ -92,6 +92,7 @@ impl Client {
         }
         let mut attempts = 0_u32;
         let mut spent = Duration::ZERO;
+        let mut place = None;
         let mut current = self.get(get_request(key.clone())).await?.version;
         loop {
             // Values in other keyspaces have no revision. Any valid condition makes the node explain that.
@@ -106,9 +107,7 @@ impl Client {
             };
             attempts = attempts.saturating_add(1);
             spent += sent.elapsed();
-            // Retry at once. A node serves a key's requests in their order of arrival, so a client that paused would
-            // always come with an outdated revision.
-            current = match result {
+            let error = match result {
                 Ok(written) => {
                     if attempts > 1 {
                         self.update_pauses.record_win(key, spent / attempts);
@@ -116,11 +115,17 @@ impl Client {
                     return Ok(written);
                 }
                 Err(error) if !error.is_condition_failed() => return Err(error.into()),
-                Err(error) if error.detail().is_some_and(|detail| detail.value_omitted) => {
-                    self.get(get_request(key.clone())).await?.version
-                }
-                Err(error) => error.current().cloned(),
+                Err(error) => error,
             };
+            let mut is_outdated = error.detail().is_some_and(|detail| detail.value_omitted);
+            if place.is_none() {
+                let limit = timeout_of(self.deadline_ms.map(Duration::from_millis));
+                is_outdated |= place.insert(self.queues.admit_loser(&key, limit).await).has_waited;
+            }
+            // Retry without a pause. A node serves a key's requests in their order of arrival, so a client that paused
+            // would always come with an outdated revision.
+            current =
+                if is_outdated { self.get(get_request(key.clone())).await?.version } else { error.current().cloned() };
         }
     }
 }

@@ -180,11 +180,11 @@ pub(crate) fn is_connection_lost(status: &Status) -> bool {
     mks_proto::detail_of(status).is_none() && (status.code() == Code::Unavailable || status.source().is_some())
 }
 
-/// Whether the connection could not be established, so the request was never sent.
+/// Whether the request was never sent: its connection could not be established, or closed before it took the request.
 pub(crate) fn is_unsent(status: &Status) -> bool {
     let mut at = status.source();
     while let Some(error) = at {
-        if error.is::<ConnectError>() {
+        if error.is::<ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled) {
             return true;
         }
         at = error.source();

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest,
-    ReadOptions, SessionResult, TouchRequest, ViewRequest, WriteOptions,
+    ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, ErrorCause, GetRequest, GetResponse, Key, PutRequest,
+    RangeRequest, ReadOptions, SessionResult, TouchRequest, ViewRequest, WriteOptions,
 };
 use std::time::Duration;
 use tonic::{Code, Response, Status};
@@ -42,14 +42,13 @@ pub(crate) async fn send(
     })
 }
 
-/// Whether a node of an earlier release has refused a call that it does not know. In a session and under access
-/// control, only the message shows that.
+/// Whether a node has refused a call that it does not know. With 0.3.0 and earlier, only the message may show that.
 fn is_unknown_call(status: &Status) -> bool {
-    match status.code() {
-        Code::Unimplemented => status.message().is_empty(),
-        Code::InvalidArgument => status.message().contains("may be newer than this node"),
-        Code::PermissionDenied => status.message().contains("does not know the method"),
-        _ => false,
+    match (detail_of(status).cause(), status.code()) {
+        (ErrorCause::Unspecified, Code::Unimplemented) => status.message().is_empty(),
+        (ErrorCause::Unspecified, Code::InvalidArgument) => status.message().contains("may be newer than this node"),
+        (ErrorCause::Unspecified, Code::PermissionDenied) => status.message().contains("does not know the method"),
+        (cause, _) => cause == ErrorCause::UnknownCall,
     }
 }
 
@@ -130,6 +129,14 @@ pub(crate) fn read_options(operation: &mut Operation) -> Option<&mut ReadOptions
     }
 }
 
+/// Whether the caller has named a region in the options of `operation`.
+pub(crate) fn names_region(operation: &mut Operation) -> bool {
+    match read_options(operation) {
+        Some(options) => !options.region.is_empty(),
+        None => write_options(operation).is_some_and(|options| !options.region.is_empty()),
+    }
+}
+
 /// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
 /// deadline.
 pub(crate) fn fill_options(
@@ -151,6 +158,18 @@ pub(crate) fn fill_options(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_error_without_a_cause_is_judged_by_its_message() {
+        let is_unknown = |cause: ErrorCause, message: &str| {
+            let (code, cause) = (Code::PermissionDenied as u32, cause.into());
+            let detail = mks_proto::v1::ErrorDetail { code, cause, message: message.into(), ..Default::default() };
+            is_unknown_call(&mks_proto::status_of(&detail))
+        };
+        assert!(is_unknown(ErrorCause::UnknownCall, "any text"));
+        assert!(is_unknown(ErrorCause::Unspecified, "this node does not know the method"));
+        assert!(!is_unknown(ErrorCause::Other, "the user `does not know the method` has no right"));
+    }
 
     #[test]
     fn the_default_deadline_applies_to_requests_without_a_deadline() {

@@ -2,17 +2,20 @@
 
 use crate::error::{Attempt, Error, refusal};
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
-use mks_proto::v1::MemberStatus;
+use mks_proto::v1::{ErrorCause, MemberStatus};
 use std::collections::HashMap;
 use tonic::Code;
 
 /// The value of `region` in a request's options that asks for a quorum in each region.
 pub const ALL_REGIONS: &str = "all";
 
-/// Whether a node has refused a request because it has no region `name`. Only the message shows that.
-pub(crate) fn is_unknown_region(error: &Error, name: &str) -> bool {
+/// Whether a node has refused a request because it lacks the region that it names.
+pub(crate) fn is_unknown_region(error: &Error) -> bool {
     let Error::Refused(detail) = error else { return false };
-    detail.reason == "INVALID" && detail.message.contains(&format!("there is no region {name:?}"))
+    match detail.cause() {
+        ErrorCause::Unspecified => detail.reason == "INVALID" && detail.message.contains("there is no region "),
+        cause => cause == ErrorCause::UnknownRegion,
+    }
 }
 
 /// The region that a client stays in.

@@ -1,0 +1,184 @@
+//! Queues the requests of one client that would harm each other if all ran at once.
+
+use crate::error::{Error, refusal};
+use crate::transport::routes::keyspace_of;
+use mks_proto::v1::Key;
+use parking_lot::Mutex;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::Code;
+
+/// The window for the writes of one key. A linearizable key remembers 256 writes. Fewer than twice this many can
+/// overtake a write that is stuck, so its retry is still recognized.
+const WRITES_MAX: usize = 120;
+
+#[derive(Debug)]
+pub(crate) struct Queues {
+    writes: Windows,
+    /// The updates that have lost their first attempt. Only one wins each round, so N of them would need N * N / 2
+    /// attempts if all tried again at once.
+    losers: Windows,
+    /// The lookups of a keyspace's data type. The first one serves the others.
+    lookups: Windows,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self { writes: Windows::new(WRITES_MAX), losers: Windows::new(1), lookups: Windows::new(1) }
+    }
+}
+
+fn name_of(key: &Key) -> impl Hash {
+    (keyspace_of(key), &key.partition_key, &key.sort_key)
+}
+
+impl Queues {
+    /// Waits until a write of `key` may be sent.
+    pub(crate) async fn admit_write(&self, key: &Key, limit: Duration) -> Result<Place<'_>, Error> {
+        let mut place = self.writes.join(name_of(key));
+        if place.wait(limit).await {
+            return Ok(place);
+        }
+        let message = "the write waited too long behind others of this client and key, and was not sent. Nothing was \
+                       changed; send fewer at once";
+        Err(refusal(Code::ResourceExhausted, "BUSY", message).into())
+    }
+
+    /// Waits for the earlier losers of `key`, as long as one of them ends in each period `limit`.
+    pub(crate) async fn admit_loser(&self, key: &Key, limit: Duration) -> Place<'_> {
+        let mut place = self.losers.join(name_of(key));
+        loop {
+            let ahead = place.ahead();
+            if place.wait(limit).await || place.ahead() == ahead {
+                return place;
+            }
+        }
+    }
+
+    /// Waits for the running lookup of `keyspace`, at most for `limit`.
+    pub(crate) async fn admit_lookup(&self, keyspace: &str, limit: Duration) -> Place<'_> {
+        let mut place = self.lookups.join(keyspace);
+        place.wait(limit).await;
+        place
+    }
+}
+
+/// A sliding window for each name: a request is admitted when fewer than `width` places lie between it and the oldest
+/// request that has not ended.
+#[derive(Debug)]
+struct Windows {
+    width: usize,
+    hasher: RandomState,
+    lines: Mutex<HashMap<u64, Line>>,
+}
+
+/// The requests of one name, from the oldest that has not ended.
+#[derive(Debug, Default)]
+struct Line {
+    /// The number of the first slot.
+    first: usize,
+    slots: VecDeque<Slot>,
+}
+
+#[derive(Debug)]
+enum Slot {
+    /// Dropping the sender admits the request.
+    Waiting {
+        _sender: oneshot::Sender<()>,
+    },
+    Admitted,
+    Ended,
+}
+
+/// The place of one request, until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Place<'a> {
+    windows: &'a Windows,
+    name: u64,
+    number: usize,
+    admission: Option<oneshot::Receiver<()>>,
+    /// Whether the request was not admitted at once.
+    pub(crate) has_waited: bool,
+}
+
+impl Windows {
+    fn new(width: usize) -> Self {
+        Self { width, hasher: RandomState::new(), lines: Mutex::default() }
+    }
+
+    fn join(&self, name: impl Hash) -> Place<'_> {
+        let name = self.hasher.hash_one(name);
+        let mut lines = self.lines.lock();
+        let line = lines.entry(name).or_default();
+        let (sender, admission) = (line.slots.len() >= self.width).then(oneshot::channel).unzip();
+        let number = line.first + line.slots.len();
+        line.slots.push_back(sender.map_or(Slot::Admitted, |sender| Slot::Waiting { _sender: sender }));
+        Place { windows: self, name, number, has_waited: admission.is_some(), admission }
+    }
+}
+
+impl Place<'_> {
+    /// Returns false if the request is not admitted within `limit`.
+    async fn wait(&mut self, limit: Duration) -> bool {
+        if let Some(admission) = &mut self.admission
+            && timeout(limit, admission).await.is_err()
+        {
+            return false;
+        }
+        self.admission = None;
+        true
+    }
+
+    fn ahead(&self) -> usize {
+        self.windows.lines.lock().get(&self.name).map_or(0, |line| self.number - line.first)
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let mut lines = self.windows.lines.lock();
+        let Some(line) = lines.get_mut(&self.name) else { return };
+        line.slots[self.number - line.first] = Slot::Ended;
+        while matches!(line.slots.front(), Some(Slot::Ended)) {
+            line.slots.pop_front();
+            line.first += 1;
+            if let Some(slot @ Slot::Waiting { .. }) = line.slots.get_mut(self.windows.width - 1) {
+                *slot = Slot::Admitted;
+            }
+        }
+        if line.slots.is_empty() {
+            lines.remove(&self.name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_is_stuck_holds_back_all_beyond_its_window() {
+        let windows = Windows::new(2);
+        let [stuck, second, mut third, fourth, mut fifth] = [(); 5].map(|()| windows.join("hot"));
+        assert!(!second.has_waited && !windows.join("other").has_waited);
+        drop((second, fourth));
+        assert!(!third.wait(Duration::ZERO).await);
+        drop(stuck);
+        assert!(third.wait(Duration::ZERO).await && !fifth.wait(Duration::ZERO).await);
+        drop(third);
+        assert!(fifth.wait(Duration::ZERO).await);
+        drop(fifth);
+        assert!(windows.lines.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_write_that_waits_too_long_has_changed_nothing() {
+        let (queues, key) = (Queues::default(), Key::default());
+        let _running = Vec::from_iter((0..WRITES_MAX).map(|_| queues.writes.join(name_of(&key))));
+        let error = queues.admit_write(&key, Duration::ZERO).await.unwrap_err();
+        assert_eq!((error.reason(), error.may_have_happened()), ("BUSY", false));
+    }
+}
