@@ -69,6 +69,19 @@ def scripted(monkeypatch):
     return script
 
 
+@pytest.mark.parametrize(
+    ("cause", "message", "is_unknown"),
+    [
+        (kv.ERROR_CAUSE_UNKNOWN_CALL, "any text", True),
+        (kv.ERROR_CAUSE_UNSPECIFIED, TRANSPORT["unlisted"].detail.message, True),
+        (kv.ERROR_CAUSE_OTHER, TRANSPORT["unlisted"].detail.message, False),
+    ],
+)
+def test_only_an_error_without_a_cause_is_judged_by_its_message(cause, message, is_unknown):
+    detail = kv.ErrorDetail(reason="FORBIDDEN", message=message, cause=cause)
+    assert Failure(grpc.StatusCode.PERMISSION_DENIED, "", detail).is_unknown_method == is_unknown
+
+
 CALLS = {
     "get": lambda client: client.get("k"),
     "put": lambda client: client.put("k", "v"),

@@ -29,6 +29,11 @@ NEVER = math.inf
 """As a `ttl`: the value does not expire, even if its keyspace has a default lifetime."""
 
 
+def wall_time() -> float:
+    """Unix seconds by the machine's clock, also while a test has replaced `time.time`, as freezegun does."""
+    return time.clock_gettime(time.CLOCK_REALTIME) if hasattr(time, "CLOCK_REALTIME") else time.time()
+
+
 def to_bytes(data: Data, name: str) -> bytes:
     if isinstance(data, str):
         return data.encode()
@@ -152,7 +157,12 @@ def new_request_id() -> UUID:
 
 
 def new_request_id_bytes() -> bytes:
-    made = bytearray((time.time_ns() // 1_000_000).to_bytes(6, "big") + os.urandom(10))
+    made = bytearray(int(wall_time() * 1000).to_bytes(6, "big") + os.urandom(10))
     made[6] = 0x70 | made[6] & 0x0F
     made[8] = 0x80 | made[8] & 0x3F
     return bytes(made)
+
+
+def age_of(request_id: bytes) -> float:
+    """The seconds since a UUIDv7 was made."""
+    return wall_time() - int.from_bytes(request_id[:6], "big") / 1000

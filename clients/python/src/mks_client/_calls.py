@@ -1,8 +1,8 @@
 """Sends a request, and sends it again for as long as that is safe.
 
-All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated only
-if nodes recognize that id through any node: in linearizable keyspaces, and for data types. The caller can allow
-further retries with `idempotent`. A write that may be repeated does not wait for a frozen node.
+After an attempt whose outcome is unknown, a write keeps its request id. It is repeated only if nodes recognize that id
+through any node: in linearizable keyspaces, and for data types. The caller can allow further retries with
+`idempotent`. A write that may be repeated does not wait for a frozen node.
 """
 
 from collections.abc import AsyncIterator
@@ -15,7 +15,7 @@ from uuid import UUID
 from google.protobuf.message import DecodeError, Message
 
 from . import errors
-from ._arguments import Key, checked, new_request_id_bytes, to_key
+from ._arguments import Key, age_of, checked, new_request_id_bytes, to_key
 from ._proto import admin, kv
 from ._records import Record, record_of
 from ._transport.hedge import HedgedRead, WatchedWrite
@@ -31,8 +31,10 @@ _LOOKUP_TIMEOUT = 3.0
 _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
 # The methods for which nodes of an earlier release cause `NotUpgraded`.
 _RECENT = {KV + "ApplyAndView", KV + "Touch", KV + "PutKeepingTtl"}
-# How the message of `Invalid` begins if a node does not know the region of a request.
-_NO_REGION = "there is no region "
+# A write that has had no effect gets a new id when its own is this many seconds old: before its first attempt, and
+# before a later one.
+_FIRST_ID_AGE_MAX = 0.002
+_ID_AGE_MAX = 1.0
 _NO_TURN = nullcontext()
 _NO_DETAIL = kv.ErrorDetail()
 
@@ -83,6 +85,8 @@ class Scope:
     idempotent: bool = False
     region: str = ""
     """The region that requests name instead of the client's own."""
+    renews_ids: bool = True
+    """False if the sender must know the request id of a write in advance."""
     data_types: dict[str, tuple[str, float]] = field(default_factory=dict)
     """The data type of each keyspace, and until when it is trusted. Derived scopes share this table."""
 
@@ -160,6 +164,7 @@ class Call:
             self._search = Search(scope.nodes, timeout, None, key)
         self._definition: admin.KeyspaceDefinition | None = None
         self._address = ""
+        self._cause = kv.ERROR_CAUSE_UNSPECIFIED
         self.unknown: errors.Error | None = None
         """The error of the latest attempt that may have taken effect."""
         self.effective_attempts = 0
@@ -206,7 +211,7 @@ class Call:
         elif isinstance(error, errors.UnknownKeyspace):
             # An owner may not have heard of a new keyspace yet.
             return self._search.leave_route()
-        elif self._has_stale_region(error):
+        elif self._has_stale_region():
             # No attempt has had an effect, so the next one counts as the first, and may name another region.
             self._search.failed(self._address, error)
             self._address = ""
@@ -221,10 +226,10 @@ class Call:
             self._options.retried = True
         return await self._may_repeat()
 
-    def _has_stale_region(self, error: errors.Error) -> bool:
+    def _has_stale_region(self) -> bool:
         """Whether a node has learned before the client that its region was removed."""
         is_own = self._scope.nodes.home.has_regions and not self._scope.region and not self.effective_attempts
-        return is_own and isinstance(error, errors.Invalid) and str(error).startswith(_NO_REGION)
+        return is_own and self._cause == kv.ERROR_CAUSE_UNKNOWN_REGION
 
     def _region(self) -> str:
         """A retry that names a region asks only there for earlier attempts. So it names none if one went elsewhere."""
@@ -234,7 +239,16 @@ class Call:
             return name
         return "" if options.retried and nodes.named_regions.get(options.request_id) != name else name
 
+    def _renew_id(self) -> None:
+        """Nodes take an old id for that of a retry, which they may have forgotten."""
+        options = self._options
+        if isinstance(options, kv.WriteOptions) and options.request_id and not options.retried:
+            if age_of(options.request_id) > (_ID_AGE_MAX if self._address else _FIRST_ID_AGE_MAX):
+                options.request_id = new_request_id_bytes()
+
     async def _attempt(self, address: str) -> bytes | errors.Error:
+        if self._is_write and self._scope.renews_ids:
+            self._renew_id()
         # All attempts of a write name the same region.
         if self._options is not None and not (self._is_write and self._address):
             self._options.region = self._region()
@@ -257,7 +271,7 @@ class Call:
             nodes.answered(address, answer)
             self.effective_attempts += 1
             return answer
-        self.absence = answer.detail or self.absence
+        self.absence, self._cause = answer.detail or self.absence, answer.cause
         error = nodes.error(address, answer, self._key, is_write=self._is_write)
         self.effective_attempts += error.may_have_happened
         return error
@@ -314,6 +328,21 @@ class Call:
             except errors.Error:
                 self._definition = admin.KeyspaceDefinition()
         return self._definition or admin.KeyspaceDefinition()
+
+
+async def write_key(
+    scope: Scope, path: str, request: Message, options: kv.WriteOptions, repeat: Repeat, key: kv.Key
+) -> bytes:
+    """Sends a write when the client has few enough others on their way to its key."""
+    definition = scope.nodes.discovery.definitions.get(scope.keyspace)
+    if definition is not None and not definition.linearizable:
+        return await Call(scope, path, request, options, repeat, key).send()
+    with scope.nodes.writes.place(key.SerializeToString()) as place:
+        if not await place.wait(scope.timeout):
+            raise errors.Busy(
+                "the write waited too long behind others of this client and key, and was not sent; send fewer at once"
+            )
+        return await Call(scope, path, request, options, repeat, key).send()
 
 
 async def get(scope: Scope, key: kv.Key) -> Record:

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from . import _batches, _calls, _data_types, _keyspaces, _streams, _writes, errors
+from . import _batches, _calls, _data_types, _keyspaces, _streams, _updates, _writes, errors
 from ._arguments import (
     Data,
     Durability,
@@ -94,7 +94,7 @@ class AsyncClient:
             attempt,
             idempotent=checked(idempotent, bool, "idempotent"),
         )
-        self._turns = _writes.Turns()
+        self._turns = _updates.Turns()
         self._is_derived = False
 
     def __repr__(self) -> str:
@@ -292,9 +292,9 @@ class AsyncClient:
     async def update(
         self,
         key: Key,
-        change: Callable[[bytes | None], Data],
+        change: _updates.Change,
         *,
-        merge: Callable[[list[bytes]], Data] | None = None,
+        merge: _updates.Merge | None = None,
         ttl: Duration | None = None,
         keep_ttl: bool = False,
     ) -> Written:
@@ -303,9 +303,9 @@ class AsyncClient:
         In a linearizable keyspace, `change` is called again if another client was faster. In a causal keyspace, a
         concurrent write becomes a sibling, and `merge` makes one value of siblings. Other keyspaces raise `Invalid`.
         The new value has the lifetime `ttl`, or else the keyspace's default. With `keep_ttl`, that applies only to an
-        absent key, and any other expires when it would have.
+        absent key, and any other expires when it would have. With `AsyncClient`, both functions may be async.
         """
-        return await _writes.update(
+        return await _updates.update(
             self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl), keep_ttl=keep_ttl
         )
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from . import _type_check, errors
 from ._arguments import Data, Duration, checked, to_bytes, ttl_ms
-from ._calls import Call, Repeat, Scope
+from ._calls import Call, Repeat, Scope, write_key
 from ._proto import kv
 from ._records import Written
 from ._transport.runtime import KV
@@ -20,7 +20,7 @@ async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None
     request = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
     async with scope.turn(request.options):
         done = kv.ApplyResponse.FromString(
-            await Call(scope, KV + "Apply", request, request.options, Repeat.ONCE, key).send()
+            await write_key(scope, KV + "Apply", request, request.options, Repeat.ONCE, key)
         )
         scope.keep_token(done.session)
     reply = done.reply if done.HasField("reply") else None
@@ -34,8 +34,8 @@ async def apply_and_view(
     change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
     request = kv.ApplyAndViewRequest(apply=change, question=to_bytes(question, "a question"))
     async with scope.turn(request.apply.options):
-        call = Call(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key)
-        done = kv.ApplyResponse.FromString(await call.send())
+        answer = await write_key(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key)
+        done = kv.ApplyResponse.FromString(answer)
         scope.keep_token(done.session)
     return done.answer
 

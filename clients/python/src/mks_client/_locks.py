@@ -11,6 +11,7 @@ import socket
 import threading
 from dataclasses import replace
 from types import TracebackType
+from typing import Literal
 from uuid import UUID
 
 from . import _writes, errors
@@ -80,7 +81,7 @@ class _Lease:
     def _scope(self) -> Scope:
         scope, share = self._holder_scope, max(self._usable / _ATTEMPTS_PER_LIFETIME, _ATTEMPT_TIMEOUT_MIN)
         # A renewal must not wait for the requests of the holder's session, and always needs the majority.
-        return Scope(scope.nodes, scope.keyspace, scope.timeout, min(scope.attempt_timeout, share))
+        return Scope(scope.nodes, scope.keyspace, scope.timeout, min(scope.attempt_timeout, share), renews_ids=False)
 
     @property
     def remaining(self) -> float:
@@ -266,8 +267,8 @@ class AsyncLock:
         """Whether this process may still rely on the lock. A lost lock never becomes valid again."""
         return self.remaining > 0
 
-    async def acquire(self) -> None:
-        """Waits for the lock. Raises `LockHeld` if the time `wait` is over.
+    async def acquire(self) -> Literal[True]:
+        """Waits for the lock, and returns true. Raises `LockHeld` if the time `wait` is over.
 
         While it waits for another holder, the client tolerates an unavailable cluster for the time `ttl`. A wait that
         is cancelled or interrupted releases what it may have acquired.
@@ -279,7 +280,7 @@ class AsyncLock:
             lease = _Lease(self._scope, self._key, self._ttl)
             try:
                 if await self._try_acquire(lease):
-                    return
+                    return True
             except errors.Error as error:
                 if not (error.is_transient or error.may_have_happened) or now() > min(answered + self._ttl, end):
                     raise

@@ -27,10 +27,14 @@ _UNKNOWN_TYPE = "?"
 async def check(scope: Scope, method: str) -> Scope:
     """Raises `Invalid` if the keyspace needs another method. Returns the scope with the time that is left."""
     start = now()
-    data_type, until = scope.data_types.get(scope.keyspace, ("", 0.0))
-    if start < until and _fits(method, data_type):
+    if _is_known_to_fit(scope, method):
         return scope
-    data_type = await _ask(scope)
+    with scope.nodes.lookups.place(scope.keyspace) as place:
+        await place.wait(scope.timeout / 2)
+        rest = replace(scope, timeout=scope.timeout - (now() - start))
+        if _is_known_to_fit(scope, method):
+            return rest
+        data_type = await _ask(rest)
     if not _fits(method, data_type):
         raise errors.Invalid(
             f"keyspace {scope.keyspace!r} has the data type {data_type}, so {method}() does not fit. "
@@ -41,6 +45,11 @@ async def check(scope: Scope, method: str) -> Scope:
 
 def forget(scope: Scope) -> None:
     scope.data_types.pop(scope.keyspace, None)
+
+
+def _is_known_to_fit(scope: Scope, method: str) -> bool:
+    data_type, until = scope.data_types.get(scope.keyspace, ("", 0.0))
+    return now() < until and _fits(method, data_type)
 
 
 def _fits(method: str, data_type: str) -> bool:

@@ -20,7 +20,11 @@ from .failures import error_of
 from .routes import Route
 from .runtime import ADMIN, HEALTH, Failure, Flag, Runtime, log, now
 from .speed import DOWN_AFTER, PROBE_TIMEOUT, HedgeBudget, Place, ProbeAnswer, Speed, State, places
+from .windows import Windows
 
+# The window for the writes of one key. A linearizable key remembers 256 writes. Fewer than twice this many can overtake
+# a write that is stuck, so its retry is still recognized.
+_WRITES_MAX = 120
 _HEALTH_CHECK = HEALTH + "Check"
 # The encoded answer to a health check with the status SERVING.
 _SERVING = b"\x08\x01"
@@ -76,6 +80,11 @@ class Nodes:
         self.has_connected = False
         self.speeds: defaultdict[str, Speed] = defaultdict(Speed)
         self.hedges = HedgeBudget()
+        self.writes = Windows(runtime, _WRITES_MAX)
+        self.losers = Windows(runtime, 1)
+        """The updates that have lost their first attempt."""
+        self.lookups = Windows(runtime, 1)
+        """The lookups of a keyspace's data type. The first one serves the others."""
         self.receivers: OrderedDict[bytes, str] = OrderedDict()
         """The node that got each request id which the caller may send again."""
         self.named_regions: OrderedDict[bytes, str] = OrderedDict()

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 
 from .._proto import envelope, kv
-from .runtime import CANCELLED, KV, SILENT, Ended, Failure, finish
+from .runtime import CANCELLED, KV, SILENT, Ended, Failure, detail_of, finish
 from .speed import BULK_BYTES, BULK_FOR
 
 _FIELDS = {
@@ -54,7 +54,7 @@ _BLOCKED = 0.1
 # The seconds for which a stream that has ended waits for its real status, and the interval at which it polls.
 _STATUS_WAIT = 0.25
 _STATUS_POLL = 0.002
-# The status with which a stopping node ends a stream, after the results of all operations that it has started.
+# The message with which a stopping node up to 0.3.0 ends a stream. Later ones name a cause.
 _STOPPING = "this node is stopping; ask another node"
 
 _Request, _Response = envelope("SessionRequest"), envelope("SessionResponse")
@@ -99,6 +99,7 @@ class _Stream:
         self._sent: dict[int, _Operation] = {}
         self._has_work = asyncio.Event()
         self._status: str | None = None
+        self._is_stopping = False
         call.add_done_callback(self._note_status)
         self._window = 0
         self._is_retired = False
@@ -162,7 +163,7 @@ class _Stream:
         try:
             why = await self._read()
             # Any other status is about the stream, and does not tell what became of an operation.
-            failure = Failure(grpc.StatusCode.UNAVAILABLE, why, is_unsent=why == _STOPPING)
+            failure = Failure(grpc.StatusCode.UNAVAILABLE, why, is_unsent=self._is_stopping)
         finally:
             self._is_retired = True
             # The garbage collector also ends this coroutine, if a program has closed its loop but not its client.
@@ -191,6 +192,8 @@ class _Stream:
         """A write that meets the end of the stream makes grpcio report INTERNAL, before or after the real status."""
         if self._status is None and finish(call.code()) != grpc.StatusCode.INTERNAL:
             self._status = finish(call.details()) or "the stream has ended"
+            detail = detail_of(finish(call.trailing_metadata()))
+            self._is_stopping = detail.cause == kv.ERROR_CAUSE_STOPPING if detail else self._status == _STOPPING
 
     def _receive(self, response: Any) -> None:
         self._window = self._window or response.welcome.window

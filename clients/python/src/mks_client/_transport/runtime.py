@@ -21,6 +21,7 @@ import grpc.aio
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
+from .._arguments import wall_time
 from .._proto import kv
 from .settings import Settings
 
@@ -41,11 +42,12 @@ _BROKEN = {
     grpc.StatusCode.INTERNAL,
     grpc.StatusCode.UNKNOWN,
 }
-# How a node refuses a method that it does not know: under access control, and on a stream.
-_UNKNOWN_METHOD = {
-    "FORBIDDEN": "permission denied: this node does not know the method",
-    "INVALID": "the operation is not put, get, ",
-}
+# Nodes up to 0.3.0 name no cause of an error. These are the beginnings of their messages.
+_RELEASED_CAUSES = [
+    ("FORBIDDEN", "permission denied: this node does not know the method", kv.ERROR_CAUSE_UNKNOWN_CALL),
+    ("INVALID", "the operation is not put, get, ", kv.ERROR_CAUSE_UNKNOWN_CALL),
+    ("INVALID", "there is no region ", kv.ERROR_CAUSE_UNKNOWN_REGION),
+]
 
 log = logging.getLogger("mks_client")
 
@@ -81,10 +83,17 @@ class Failure:
         return self.detail is None and self.code in _BROKEN
 
     @property
+    def cause(self) -> "kv.ErrorCause":
+        if (detail := self.detail) is None:
+            return kv.ERROR_CAUSE_UNSPECIFIED
+        told = (one for why, text, one in _RELEASED_CAUSES if detail.reason == why and detail.message.startswith(text))
+        return detail.cause or next(told, kv.ERROR_CAUSE_OTHER)
+
+    @property
     def is_unknown_method(self) -> bool:
         if self.detail is None:
             return self.code == grpc.StatusCode.UNIMPLEMENTED
-        return self.detail.message.startswith(_UNKNOWN_METHOD.get(self.detail.reason, ()))
+        return self.cause == kv.ERROR_CAUSE_UNKNOWN_CALL
 
     @property
     def is_denied(self) -> bool:
@@ -97,9 +106,9 @@ SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 CANCELLED = Failure(grpc.StatusCode.CANCELLED, "the client was closed")
 
 
-def failure_of(error: Any) -> Failure:
-    """Decodes an error of either gRPC API. Reading google.rpc.Status as unknown fields saves a dependency."""
-    trailers = dict(iter(error.trailing_metadata() or ()))
+def detail_of(metadata: Any) -> kv.ErrorDetail | None:
+    """Finds a node's detail in the trailers of a call. Reading them as unknown fields saves a dependency."""
+    trailers = dict(iter(metadata or ()))
     detail = None
     with contextlib.suppress(DecodeError):
         status = empty_pb2.Empty.FromString(trailers.get("grpc-status-details-bin", b""))
@@ -109,7 +118,12 @@ def failure_of(error: Any) -> Failure:
                 packed = any_pb2.Any.FromString(part.data)
                 if packed.type_url.endswith("/mks.v1.ErrorDetail"):
                     detail = kv.ErrorDetail.FromString(packed.value)
-    code, message = error.code(), error.details() or error.code().name
+    return detail
+
+
+def failure_of(error: Any) -> Failure:
+    """Decodes an error of either gRPC API."""
+    code, message, detail = error.code(), error.details() or error.code().name, detail_of(error.trailing_metadata())
     return Failure(code, message, detail, code == grpc.StatusCode.UNAVAILABLE and message.startswith(_UNSENT))
 
 
@@ -201,6 +215,9 @@ class Runtime(ABC):
         """Makes a call of the gRPC kind `kind`. Returns a `Failure` if another thread has closed the client."""
         try:
             method = getattr(self._channel(address), kind)(path)
+            if timeout is not None:
+                # grpcio adds the timeout to `time.time()`, and compares the sum with the real time.
+                timeout += wall_time() - time.time()
             return (method.future if as_future else method)(request, timeout=timeout, metadata=self.settings.metadata)
         except ValueError:
             if self.is_closed:
