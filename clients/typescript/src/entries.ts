@@ -1,5 +1,7 @@
 // The results of reads and writes.
 
+import { isUtf8 } from "node:buffer";
+import { inspect } from "node:util";
 import { Conflict } from "./errors.js";
 import type * as kv from "./generated/mks/v1/kv.js";
 
@@ -78,6 +80,55 @@ class AnyEntry {
     const latest = Math.max(...this.versions.map((version) => version.expires?.getTime() ?? Infinity));
     return Number.isFinite(latest) ? new Date(latest) : undefined;
   }
+
+  /** For `JSON.stringify`. Bytes are text if they are UTF-8, or else `{ base64 }`. A bigint is a string. */
+  toJSON(): object {
+    const versions = this.versions.map(({ value, written, expires, revision }) => ({
+      value: bytesJson(value),
+      written: `${written}`,
+      expires,
+      revision: `${revision}`,
+    }));
+    const { key, sortKey, exists, context } = this;
+    return { key: bytesJson(key), sortKey: bytesJson(sortKey), exists, versions, context: context.toString("base64") };
+  }
+}
+
+// `console.log` shows text as text. The method is no part of the type.
+Object.defineProperty(AnyEntry.prototype, inspect.custom, {
+  value(this: AnyEntry, _depth: number, options: object): string {
+    const shown = (bytes: Buffer) => (isUtf8(bytes) ? bytes.toString() : bytes);
+    const { key, sortKey, exists, values, revision, expires } = this;
+    const fields = {
+      key: shown(key),
+      ...(sortKey.length > 0 && { sortKey: shown(sortKey) }),
+      exists,
+      ...(values.length > 1 ? { values: values.map(shown) } : values[0] && { value: shown(values[0]) }),
+      ...(revision > 0n && { revision }),
+      ...(expires && { expires }),
+    };
+    return `Entry ${inspect(fields, options)}`;
+  },
+});
+
+function bytesJson(bytes: Buffer): string | { base64: string } {
+  return isUtf8(bytes) ? bytes.toString() : { base64: bytes.toString("base64") };
+}
+
+/** Lets `JSON.stringify` write the result of a write, in the forms of `Entry.toJSON`. */
+export function withJson<Result extends Written | Applied>(result: Result): Result {
+  return Object.defineProperty(result, "toJSON", { value: writeJson });
+}
+
+function writeJson(this: Partial<Written & Applied>): object {
+  const { written, revision, context, reply } = this;
+  return {
+    ...this,
+    written: `${written}`,
+    revision: `${revision}`,
+    context: context?.toString("base64"),
+    reply: reply && bytesJson(reply),
+  };
 }
 
 /** An acknowledged write. */
@@ -113,7 +164,7 @@ export function entryOf(key: kv.Key | kv.Item, found: Partial<kv.GetResponse> = 
 }
 
 export function writtenOf({ written, acks, hints, revision, context, overruled }: kv.WriteResponse): Written {
-  return { written, acks, hints, revision, context, ...(overruled ? { overruled } : {}) };
+  return withJson({ written, acks, hints, revision, context, ...(overruled ? { overruled } : {}) });
 }
 
 /** Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs. */

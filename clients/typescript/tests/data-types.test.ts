@@ -47,6 +47,38 @@ test("a document takes patches and answers pointers", async () => {
   assert.deepEqual([await order.get("/items/0"), await order.get("/absent")], [1.5, null]);
 });
 
+test("a document changes no value in silence", async () => {
+  class Money {
+    readonly #cents = 5;
+    get cents(): number {
+      return this.#cents;
+    }
+  }
+  using client = await newKeyspace({ dataType: "json" });
+  const order = client.document("k");
+  const kept = {
+    id: 2n ** 63n + 1n,
+    debts: [-(2n ** 53n) - 1n],
+    round: 1e17,
+    text: '"12345678901234567891',
+    ratio: 0.1 + 0.2,
+  };
+  await order.replace({ ...kept, due: new Date(0), small: 7n, none: undefined });
+  const lossy = [
+    new Date("31.01.2027"),
+    Promise.resolve(1),
+    /a/,
+    new Error(),
+    new Money(),
+    () => 1,
+    Symbol(),
+    [undefined],
+  ];
+  for (const due of lossy) await assert.rejects(order.patch({ due }), TypeError);
+  await assert.rejects(order.replace(Promise.resolve(kept)), { message: "JSON can't hold this Promise" });
+  assert.deepEqual(await order.value(), { ...kept, due: "1970-01-01T00:00:00.000Z", small: 7 });
+});
+
 test("maximums, estimates and stocks count", async () => {
   using maximums = await newKeyspace({ dataType: "max" });
   assert.equal(await maximums.maximum("k").value(), undefined);

@@ -1,6 +1,8 @@
 // Writes that are in flight when their node freezes. No attempt reaches its timeout, so speed decides no test.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client, errors } from "mks-client";
 import { eventually, PATIENT, test } from "./cluster.js";
@@ -146,4 +148,30 @@ test("a signal or closing ends a write that waits for a frozen node", async () =
     await ended;
     await eventually("the call is cancelled", () => scene.held?.cancelled === true);
   }
+});
+
+test("the client gives up a handshake that gets no answer, and keeps a connection that has one", async () => {
+  using node = await FakeNode.start();
+  node.answer("Kv/Get", refusal("NOT_FOUND"));
+  const sockets: Socket[] = [];
+  const handshakes = [0, 0];
+  /** Passes connections on to the node, except for the first `hung` ones. */
+  const relay = async (hung: number) => {
+    const server = createServer((near) => {
+      sockets.push(near.on("error", () => {}));
+      near.once("readable", () => {
+        if (near.readableLength === 0 || handshakes[hung]++ < hung) return;
+        const far = connect(Number(node.address.split(":")[1]), "127.0.0.1").on("error", () => {});
+        sockets.push(far);
+        near.pipe(far).pipe(near);
+      });
+    });
+    await once(server.listen(0, "127.0.0.1").unref(), "listening");
+    return new Client(`127.0.0.1:${(server.address() as AddressInfo).port}`, { ...PATIENT, route: false });
+  };
+  using healthy = await relay(0);
+  using hanging = await relay(1);
+  for (const client of [healthy, hanging, healthy]) assert.equal((await client.get("k")).exists, false);
+  for (const socket of sockets) socket.destroy();
+  assert.deepEqual(handshakes, [1, 2]);
 });

@@ -1,8 +1,20 @@
 import assert from "node:assert/strict";
+import { inspect } from "node:util";
 import { errors } from "mks-client";
 import { newKeyspace, test } from "./cluster.js";
 
 const HOUR = 3_600_000;
+
+test("entries and results print as text and as JSON", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  const written = await client.put(["k", Uint8Array.of(255)], "größe\x1b");
+  const entry = await client.get(["k", Uint8Array.of(255)]);
+  assert.match(inspect(entry), /^Entry {\s+key: 'k',\s+sortKey: <Buffer ff>,\s+exists: true,\s+value: 'größe\\x1B',/);
+  assert.equal(inspect(await client.get("absent")), "Entry { key: 'absent', exists: false }");
+  const { sortKey, versions } = JSON.parse(JSON.stringify(entry));
+  assert.deepEqual([sortKey, versions[0].value], [{ base64: "/w==" }, "größe\x1b"]);
+  assert.equal(JSON.parse(JSON.stringify(written)).revision, `${entry.revision}`);
+});
 
 test("bytes, text and empty values come back as they were stored", async () => {
   using client = await newKeyspace();

@@ -27,7 +27,39 @@ test("a plain put with an unknown outcome is repeated only if the caller allows 
   await client.options({ idempotent: true }).put("k", "v", { requestId: error.requestId });
   const sent = requests.map((request) => kv.PutRequest.decode(request).options);
   assert.equal(sent.map((options) => options?.retried).join(), "false,false,true,true");
-  assert.equal(new Set(sent.map((options) => options?.requestId.toString("hex"))).size, 1);
+  assert.equal(new Set(sent.slice(1).map((options) => options?.requestId.toString("hex"))).size, 1);
+});
+
+test("a write that is stuck holds back those beyond its window, which get their ids when they are sent", async () => {
+  using node = await FakeNode.start({ linearizable: true });
+  using client = new Client(node.address, { ...PATIENT, route: false });
+  const times: number[] = [];
+  let wake = () => {};
+  node.handle("Kv/Put", (request, call) => {
+    const { value, options } = kv.PutRequest.decode(request);
+    times.push(options?.requestId.readUIntBE(0, 6) ?? 0);
+    const answer = () => call.write(WRITTEN, () => call.end());
+    if (`${value}` === "0") wake = answer;
+    else answer();
+  });
+  const puts = Array.from({ length: 121 }, (_, at) => client.put("k", `${at}`));
+  await Promise.all(puts.slice(1, 120));
+  const hasty = client.options({ timeoutMs: 20 }).put("k", "late");
+  await assert.rejects(hasty, { name: "Busy", mayHaveHappened: false });
+  await eventually("the window is full", () => times.length === 120);
+  const woken = Date.now();
+  wake();
+  await Promise.all(puts);
+  assert.ok(times[120] >= woken);
+});
+
+test("only an error without a cause is judged by its message", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  node.answer("Kv/Touch", refusal("FORBIDDEN", "any text", kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL));
+  await assert.rejects(client.touch("k"), errors.NotUpgraded);
+  node.answer("Kv/Touch", refusal("FORBIDDEN", "does not know the method", kv.ErrorCause.ERROR_CAUSE_OTHER));
+  await assert.rejects(client.touch("k"), errors.Forbidden);
 });
 
 test("a refused retry does not hide an unknown outcome", async () => {

@@ -1,27 +1,27 @@
 // Sends a request, and sends it again for as long as that is safe.
 //
-// All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated
-// only if nodes recognize that id through any node, or if the caller has allowed it. A write that may be repeated does
-// not wait for a frozen node.
+// After an attempt whose outcome is unknown, a write keeps its request id. It is repeated only if nodes recognize that
+// id through any node, or if the caller has allowed it. A write that may be repeated does not wait for a frozen node.
 
 import * as errors from "../errors.js";
 import type { KeyspaceDefinition, ListKeyspacesResponse } from "../generated/mks/v1/admin.js";
 import type * as kv from "../generated/mks/v1/kv.js";
+import { ErrorCause } from "../generated/mks/v1/kv.js";
 import { Failure } from "../transport/failures.js";
 import { type WayOut, watchedWrite } from "../transport/hedge.js";
 import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
 import type { Cancel } from "../waiting.js";
-import { inTurn, ownError, regionOf, type Scope, uuidText } from "./scope.js";
+import { inTurn, inWindow, ownError, regionOf, renewRequestId, type Scope, uuidText } from "./scope.js";
 
 /** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
 const WRITE_TIMEOUT_MAX = 300_000;
 /** A node gets less time than the client waits, because the node's own error says more than a timeout of the client. */
 const ANSWER_MARGIN_MAX = 500;
 const LOOKUP_TIMEOUT = 3_000;
-/** How the message of `Invalid` begins if a node does not know the region of a request. */
-const NO_REGION = "there is no region ";
+/** A write that nodes have only declined gets a new id when its own is this old. */
+const ID_AGE_MAX = 1_000;
 
 /**
  * When a request may be sent again after an attempt with an unknown outcome.
@@ -51,7 +51,9 @@ export interface Plan<Request, Response> {
 
 /** Sends a request when it has its turn. */
 export function send<Request, Response>(scope: Scope, plan: Plan<Request, Response>): Promise<Response> {
-  return inTurn(scope, () => new Call(scope, plan).send());
+  const { key, repeat } = plan;
+  const call = () => new Call(scope, plan).send();
+  return inTurn(scope, key && repeat !== "read" ? () => inWindow(scope, key, call) : call);
 }
 
 /** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */
@@ -73,6 +75,8 @@ export class Call<Request, Response> {
   readonly #write: kv.WriteOptions | undefined;
   readonly #search: Search;
   #link: Link | undefined;
+  /** The failure of the latest attempt, unless that has succeeded. */
+  #failure: Failure | undefined;
   /** The error of the latest attempt that may have taken effect. */
   #unknown: errors.MksError | undefined;
   #definition: Promise<KeyspaceDefinition | undefined> | undefined;
@@ -117,7 +121,7 @@ export class Call<Request, Response> {
   async tryAgain(error: errors.MksError): Promise<boolean> {
     const { nodes, keyspace } = this.#scope;
     const { hasFallback } = this.#plan;
-    if (this.#link && this.#hasStaleRegion(error)) {
+    if (this.#link && this.#hasStaleRegion()) {
       // No attempt has had an effect, so the next one counts as the first, and may name another region.
       this.#search.failed(this.#link, error);
       this.#link = undefined;
@@ -175,10 +179,10 @@ export class Call<Request, Response> {
   }
 
   /** Whether a node has learned before the client that its region was removed. */
-  #hasStaleRegion(error: errors.MksError): boolean {
+  #hasStaleRegion(): boolean {
     const { nodes, region } = this.#scope;
     const isOwn = nodes.discovery.home.hasRegions && !region && this.effectiveAttempts === 0;
-    return isOwn && error instanceof errors.Invalid && error.message.startsWith(NO_REGION);
+    return isOwn && this.#failure?.cause === ErrorCause.ERROR_CAUSE_UNKNOWN_REGION;
   }
 
   /** A retry that names a region asks only there for earlier attempts. So it names none if one went elsewhere. */
@@ -202,6 +206,10 @@ export class Call<Request, Response> {
       // All attempts of a write name the same region.
       if (!this.#write || !this.#link) options.region = this.#region();
     }
+    // Nodes take an old id for that of a retry, which they may have forgotten. No attempt has had an effect yet.
+    if (this.#write?.requestId.length && !this.#write.retried) {
+      renewRequestId(this.#write.requestId, this.#link && ID_AGE_MAX);
+    }
     this.#link = link;
     let answer: Response | Failure = await (second && method.isHedged
       ? nodes.hedges.read([link, second], method, request, wait, signal)
@@ -210,6 +218,7 @@ export class Call<Request, Response> {
         : link.call(method, request, wait, signal));
     const absence = answer instanceof Failure && answer.detail?.reason === "NOT_FOUND" ? answer.detail : undefined;
     if (absent && absence) answer = absent(absence);
+    this.#failure = answer instanceof Failure ? answer : undefined;
     if (answer instanceof Failure) {
       const error = answer.toError(link.address, { key, isWrite: repeat !== "read" });
       if (error.mayHaveHappened) this.effectiveAttempts++;

@@ -3,6 +3,7 @@
 import { check } from "../arguments.js";
 import { quoted } from "../entries.js";
 import type { CallOptions } from "../options.js";
+import { fromJson, toJson } from "./json.js";
 import type { OperationOptions, TypedValue } from "./operations.js";
 
 abstract class BuiltIn {
@@ -105,9 +106,9 @@ export class JsonDocument extends BuiltIn {
     await this.typed.apply(`replace ${toJson(document)}`, options);
   }
 
-  /** The part that a JSON pointer such as `/address/city` names, or `null`. */
+  /** The part that a JSON pointer such as `/address/city` names, or `null`. A long integer is a bigint. */
   async get(pointer: string, options?: CallOptions): Promise<unknown> {
-    return JSON.parse((await this.ask(toText(pointer, "a JSON pointer"), options)) ?? "null");
+    return fromJson((await this.ask(toText(pointer, "a JSON pointer"), options)) ?? "null");
   }
 
   /** The whole document. It is `null` if the key is absent. */
@@ -159,18 +160,6 @@ export class Stock extends BuiltIn {
   async value(options?: CallOptions): Promise<bigint> {
     return BigInt((await this.ask("", options)) ?? 0);
   }
-}
-
-/** Refuses what `JSON.stringify` would turn into `null` or `{}`. In a patch, `null` would remove the field. */
-function toJson(document: unknown): string {
-  const json: string | undefined = JSON.stringify(document, (name, value) => {
-    if ((typeof value === "number" && !Number.isFinite(value)) || value instanceof Map || value instanceof Set) {
-      throw new TypeError(`JSON can't hold ${value}, the value of ${JSON.stringify(name)}`);
-    }
-    return value;
-  });
-  if (json === undefined) throw new TypeError(`JSON can't hold a document of the type ${typeof document}`);
-  return json;
 }
 
 function toInteger(number: number | bigint): bigint {

@@ -1,7 +1,7 @@
 // Operations and questions of any data type.
 
 import { type Checks, checkOptions, type Data, toBytes } from "../arguments.js";
-import type { Applied } from "../entries.js";
+import { type Applied, withJson } from "../entries.js";
 import { Forbidden, Restoring, UnknownKeyspace } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, TTL, type Ttl, WRITE, type WriteOptions } from "../options.js";
@@ -34,7 +34,7 @@ export class TypedValue {
     const request = this.#operation(operation, given);
     const plan = { method: Kv.apply, request, repeat: "deduplicated", options: request.options } as const;
     const { written, acks, hints, revision, reply } = await this.#send(plan, given);
-    return { written, acks, hints, revision, reply };
+    return withJson({ written, acks, hints, revision, reply });
   }
 
   async applyAndView(operation: Data, question: Data, given: OperationOptions = {}): Promise<Buffer> {

@@ -1,6 +1,7 @@
 // The keyspace and the options with which a client sends requests.
 
 import { randomUUID } from "node:crypto";
+import { keyId } from "../arguments.js";
 import { EMPTY } from "../entries.js";
 import { Busy, MksError } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
@@ -39,14 +40,28 @@ export function ownError({ signal }: Scope, caught: unknown): MksError {
   throw caught;
 }
 
+const WAITED_TOO_LONG =
+  "the request waited too long behind others of this client, and was not sent; send fewer at once";
+
 export async function inTurn<T>({ turns, timeoutMs, signal }: Scope, request: () => Promise<T>): Promise<T> {
-  if (turns && !(await turns.acquire(timeoutMs, signal))) {
-    throw new Busy("the request waited too long behind others of this client, and was not sent; send fewer at once");
-  }
+  if (turns && !(await turns.acquire(timeoutMs, signal))) throw new Busy(WAITED_TOO_LONG);
   try {
     return await request();
   } finally {
     turns?.release();
+  }
+}
+
+/** Runs a write when the client has few enough others on their way to its key. */
+export async function inWindow<T>(scope: Scope, key: kv.Key, write: () => Promise<T>): Promise<T> {
+  const { nodes, timeoutMs, signal } = scope;
+  if (!nodes.discovery.mayBeLinearizable(key.keyspace)) return write();
+  const place = nodes.writes.join(keyId(key));
+  try {
+    if (place.admitted && !(await place.admitted.wait(timeoutMs, signal))) throw new Busy(WAITED_TOO_LONG);
+    return await write();
+  } finally {
+    place.leave();
   }
 }
 
@@ -81,9 +96,15 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
 /** Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before. */
 function newRequestId(): Buffer {
   const id = uuidBytes(randomUUID());
-  id.writeUIntBE(Date.now(), 0, 6);
+  renewRequestId(id);
   id.writeUInt8(0x70 | (id.readUInt8(6) & 0x0f), 6);
   return id;
+}
+
+/** Sets the time in a UUIDv7 to now, if it is at least `ageMin` old. */
+export function renewRequestId(id: Buffer, ageMin = -Infinity): void {
+  const time = Date.now();
+  if (time - id.readUIntBE(0, 6) >= ageMin) id.writeUIntBE(time, 0, 6);
 }
 
 function uuidBytes(uuid: string): Buffer {

@@ -5,7 +5,8 @@ import { ConditionFailed } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions } from "../options.js";
 import { Recent } from "../recent.js";
-import { Flag, now } from "../waiting.js";
+import { now } from "../waiting.js";
+import { type Place, Windows } from "../windows.js";
 import { currentAfter, get, KEEP_TTL, type KeepTtl, put } from "./keys.js";
 import type { Scope } from "./scope.js";
 
@@ -30,8 +31,11 @@ export const UPDATE: Checks<UpdateOptions> = { merge: check.function, ...KEEP_TT
  */
 export class Updates {
   readonly #pausedUntil = new Recent<string, number>(PAUSED_KEYS_MAX);
-  /** For each key, the end of the latest update that has lost its first attempt. */
-  readonly #lastLosers = new Map<string, Flag>();
+  /**
+   * The updates that have lost their first attempt. Only one wins each round, so N of them would need N * N / 2
+   * attempts if all tried again at once.
+   */
+  readonly #losers = new Windows(1);
 
   async run(scope: Scope, key: kv.Key, change: Updater, options: UpdateOptions): Promise<kv.WriteResponse> {
     const { merge, ttlMs, keepTtl } = options;
@@ -40,7 +44,7 @@ export class Updates {
     if (pause > 0) await scope.nodes.sleep(pause, scope.signal);
     let entry = await get(scope, key);
     let spent = 0;
-    const ended = new Flag();
+    let place: Place | undefined;
     try {
       for (let attempts = 1; ; attempts++) {
         const needsMerge = merge && entry.versions.length > 1;
@@ -62,24 +66,23 @@ export class Updates {
           scope.signal?.throwIfAborted();
           if (!(error instanceof ConditionFailed)) throw error;
           spent += now() - sent;
-          const hasWaited = attempts === 1 && (await this.#waitForEarlierLosers(scope, id, ended));
+          place ??= this.#losers.join(id);
+          const hasWaited = attempts === 1 && (await waitForEarlierLosers(scope, place));
           entry = await (hasWaited ? get(scope, key) : currentAfter(scope, key, error));
         }
       }
     } finally {
-      ended.set();
-      if (this.#lastLosers.get(id) === ended) this.#lastLosers.delete(id);
+      place?.leave();
     }
   }
+}
 
-  /**
-   * Only one update wins each round, so N of this client would need N * N / 2 attempts if all tried again at once.
-   * The wait is limited, because a caller's function may hang.
-   */
-  async #waitForEarlierLosers({ timeoutMs, signal }: Scope, id: string, ended: Flag): Promise<boolean> {
-    const previous = this.#lastLosers.get(id);
-    this.#lastLosers.set(id, ended);
-    await previous?.wait(timeoutMs, signal);
-    return previous !== undefined;
+/** Gives up if none of them ends within `timeoutMs`, because a caller's function may hang. */
+async function waitForEarlierLosers({ timeoutMs, signal }: Scope, { admitted, ahead }: Place): Promise<boolean> {
+  if (!admitted) return false;
+  for (let before = Infinity; ahead() < before && !admitted.isSet; ) {
+    before = ahead();
+    await admitted.wait(timeoutMs, signal);
   }
+  return true;
 }

@@ -70,6 +70,12 @@ export class Discovery {
     return this.#seeds.includes(link) || this.#confirmed.get(link) === link.connection.sockets.losses;
   }
 
+  /** True unless the ring has shown that the keyspace is not linearizable. */
+  mayBeLinearizable(name: string): boolean {
+    const definition = this.#keyspaces.get(name)?.keyspace;
+    return !definition || Boolean(definition.linearizable);
+  }
+
   async owners(key: Key): Promise<Candidates | undefined> {
     const { id = 0, keyspace } = this.#keyspaces.get(key.keyspace) ?? {};
     if (!keyspace) {

@@ -1,5 +1,6 @@
 // A connection to one node, with what its calls and probes have shown. A probe is a gRPC health check.
 
+import { ErrorCause } from "../generated/mks/v1/kv.js";
 import { after, type Cancel, Flag, now } from "../waiting.js";
 import { Connection, type Done } from "./connection.js";
 import { Failure, SILENT } from "./failures.js";
@@ -118,8 +119,9 @@ export class Link {
     const pipeline = slot && this.#openPipeline();
     if (!pipeline) return this.connection.unary(method, request, done);
     let cancel = pipeline.call<Response>(slot, request, (answer) => {
-      // A node calls an operation invalid if it does not know it. Only a unary call tells the two cases apart.
-      if (method.isNew && answer instanceof Failure && answer.detail?.reason === "INVALID") {
+      // A node calls an operation invalid if it does not know it. A unary call then fails as `Unsupported`.
+      const isInvalid = answer instanceof Failure && answer.detail?.reason === "INVALID";
+      if (method.isNew && isInvalid && answer.cause !== ErrorCause.ERROR_CAUSE_OTHER) {
         cancel = this.connection.unary(method, request, done);
       } else {
         done(answer);
@@ -132,10 +134,11 @@ export class Link {
   #openPipeline(): Pipeline | undefined {
     const time = now();
     if (time < this.#pipelineAvoidedUntil) return undefined;
-    if (this.#pipeline?.state === "open") return this.#pipeline;
+    const isOpen = this.#pipeline?.state === "open";
+    if (isOpen && !this.#pipeline?.isSpent(time)) return this.#pipeline;
     const isBusy = time - this.#pipelineWanted < IDLE_AFTER;
     this.#pipelineWanted = time;
-    if (isBusy && this.#pipeline?.state !== "connecting" && time - this.#pipelineOpened > IDLE_AFTER) {
+    if (isOpen || (isBusy && this.#pipeline?.state !== "connecting" && time - this.#pipelineOpened > IDLE_AFTER)) {
       const stream = this.connection.duplex(Kv.session);
       this.#pipeline = stream && new Pipeline(stream);
       this.#pipelineOpened = time;

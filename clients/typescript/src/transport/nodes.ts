@@ -5,6 +5,7 @@ import { Closed, type MksError, UnknownKeyspace, Unsupported } from "../errors.j
 import type { Key } from "../generated/mks/v1/kv.js";
 import { Recent } from "../recent.js";
 import { Flag, now } from "../waiting.js";
+import { Windows } from "../windows.js";
 import { type Candidates, Discovery } from "./discovery.js";
 import { Hedges } from "./hedge.js";
 import { Link, PROBE_PERIOD } from "./link.js";
@@ -19,11 +20,17 @@ const RECEIVERS_MAX = 65_536;
 export const KEYSPACES_MAX = 1_024;
 /** For this time after its creation, a node that does not know a keyspace is taken to lag behind. */
 const KEYSPACE_NEW_FOR = 10_000;
+/**
+ * The window for the writes of one key. A linearizable key remembers 256 writes. Fewer than twice this many can
+ * overtake a write that is stuck, so its retry is still recognized.
+ */
+const WRITES_MAX = 120;
 
 export class Nodes {
   readonly discovery: Discovery;
   readonly hedges = new Hedges();
   readonly closed = new Flag();
+  readonly writes = new Windows(WRITES_MAX);
   /** The node that got each request id which the caller may send again. */
   readonly receivers = new Recent<string, Link>(RECEIVERS_MAX);
   /** The region that was named with each request id which the caller may send again. */

@@ -3,7 +3,7 @@
 import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 import type { ClientDuplexStream, StatusObject } from "@grpc/grpc-js";
 import * as kv from "../generated/mks/v1/kv.js";
-import { type Cancel, nothing } from "../waiting.js";
+import { type Cancel, nothing, now } from "../waiting.js";
 import type { Done } from "./connection.js";
 import { Failure } from "./failures.js";
 import type { Slot } from "./methods.js";
@@ -12,6 +12,9 @@ import type { Slot } from "./methods.js";
 export const OPERATION_BYTES_MAX = 16 << 10;
 /** An open stream keeps the process alive, so it ends after this time without a request. */
 export const IDLE_AFTER = 1_000;
+/** Proxies limit the duration and the size of a call. So a stream takes requests only for this time, and these bytes. */
+const STREAM_AGE_MAX = 10_000;
+const STREAM_BYTES_MAX = 768 << 10;
 const OPERATIONS_PER_MESSAGE = 64;
 const OPERATIONS_FIELD = 1;
 const ID_FIELD = 1;
@@ -22,6 +25,8 @@ export class Pipeline {
   readonly #callers = new Map<number, (result: kv.SessionResult | Failure) => void>();
   readonly #idleTimer = setInterval(() => this.#endIfIdle(), IDLE_AFTER).unref();
   readonly #message = new BinaryWriter();
+  readonly #opened = now();
+  #bytes = 0;
   #lastId = 0;
   #lastSentId = 0;
 
@@ -37,8 +42,14 @@ export class Pipeline {
     return this.#state;
   }
 
+  /** A spent stream still answers its requests, and ends when it is idle. */
+  isSpent(time: number): boolean {
+    return this.#bytes > STREAM_BYTES_MAX || time - this.#opened > STREAM_AGE_MAX;
+  }
+
   call<Response>([operationField, resultField]: Slot, request: Uint8Array, done: Done<Response>): Cancel {
     const id = ++this.#lastId;
+    this.#bytes += request.length;
     this.#callers.set(id, (result) =>
       done(result instanceof Failure ? result : ((result[resultField] as Response) ?? failureOf(result))),
     );

@@ -1,5 +1,6 @@
 // Addresses, TLS and the token of a client.
 
+import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { isIP, isIPv4, isIPv6 } from "node:net";
 import { join } from "node:path";
@@ -100,7 +101,9 @@ export class Settings {
     // handshake gets a reserved name, and the certificate is checked against the address.
     return [
       credentials.createFromSecureContext(this.#tls, {
-        checkServerIdentity: (_, cert) => checkServerIdentity(host, cert),
+        // In some releases of Node.js, `checkServerIdentity` rejects every IPv6 address.
+        checkServerIdentity: (_, cert) =>
+          new X509Certificate(cert.raw).checkIP(host) ? undefined : checkServerIdentity(host, cert),
       }),
       { "grpc.default_authority": text, ...options, [SERVER_NAME]: "mks.invalid" },
     ];

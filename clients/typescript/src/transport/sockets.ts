@@ -19,16 +19,22 @@ export class Sockets {
     this.#address = address;
   }
 
-  /** Returns credentials whose sockets `close` destroys. */
+  /** Returns credentials whose handshakes have a time limit, and whose sockets `close` destroys. */
   track(credentials: ChannelCredentials): ChannelCredentials {
     const tracking: ChannelCredentials = Object.create(credentials);
     tracking._createSecureConnector = (target, options, callCredentials) => {
       const connector = credentials._createSecureConnector(target, options, callCredentials);
       return {
         waitForReady: () => (options["grpc.enable_http_proxy"] ? connector.waitForReady() : this.#checkReachable()),
-        connect: (socket) => {
+        connect: async (socket) => {
           this.#add(socket).once("close", () => this.losses++);
-          return connector.connect(socket);
+          // The kernel of a frozen machine accepts connections. grpc-js would wait for its first frame without end.
+          let secured: Socket | undefined;
+          const timer = setTimeout(() => secured?.bytesRead || socket.destroy(), CONNECT_TIMEOUT).unref();
+          socket.once("close", () => clearTimeout(timer));
+          const connected = await connector.connect(socket);
+          secured = connected.socket;
+          return connected;
         },
         getCallCredentials: () => connector.getCallCredentials(),
         destroy: () => connector.destroy(),
