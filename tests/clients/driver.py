@@ -12,7 +12,7 @@ from typing import Any
 from mks_client import NEVER, AsyncClient, Change, Client, Live, Record, errors
 
 Request = dict[str, Any]
-# The suite has fewer requests open at once.
+# Only a burst has more requests open at once.
 THREADS = 32
 
 
@@ -75,8 +75,14 @@ class Driver:
             case "touch":
                 return await self.call(client.touch, key, request["ttl_ms"] / 1000 if request["ttl_ms"] else NEVER)
             case "append":
-                suffix = request["value"].encode()
-                await self.call(client.update, key, lambda old: (old or b"") + suffix, **write_options(request))
+                seen = []
+
+                def append(old: bytes | None) -> bytes:
+                    seen.append(old)
+                    return (old or b"") + str(request["value"]).encode()
+
+                await self.call(client.update, key, append, **write_options(request))
+                return len(seen)
             case "range":
                 cursor = client.range(name)
                 values = []

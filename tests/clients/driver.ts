@@ -75,9 +75,15 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
       return null;
     case "touch":
       return client.touch(key, { ttlMs: request.ttl_ms ?? Infinity });
-    case "append":
-      await client.update(key, (old) => `${old ?? ""}${request.value}`, { keepTtl: request.keep_ttl });
-      return null;
+    case "append": {
+      let calls = 0;
+      const append = (old: Buffer | undefined) => {
+        calls++;
+        return `${old ?? ""}${request.value}`;
+      };
+      await client.update(key, append, { keepTtl: request.keep_ttl });
+      return calls;
+    }
     case "range": {
       const values = [];
       for await (const entry of client.range(request.key)) values.push(entry.text);

@@ -5,6 +5,8 @@ use super::suite::{CAUSAL, COUNTERS, IDS, LINEARIZABLE, PLAIN, Suite, eventually
 use serde_json::{Value, json};
 
 const HOUR_MS: u64 = 3_600_000;
+const BURST: u64 = 600;
+const UPDATES: u64 = 30;
 
 pub(super) fn keyspaces_are_created_listed_and_dropped(suite: &Suite, driver: &Driver) {
     let key = driver.key_in(driver.name);
@@ -108,4 +110,21 @@ pub(super) fn counters_return_their_values(_: &Suite, driver: &Driver) {
         assert_eq!(driver.ok(key.op_with("add_and_get", json!({"amount": "9007199254740995"}))), "9007199254740993");
         assert_eq!(driver.ok(key.op("count")), "9007199254740993");
     }
+}
+
+/// A key remembers only 256 writes.
+pub(super) fn a_burst_on_one_key_succeeds(_: &Suite, driver: &Driver) {
+    let key = driver.key_in(IDS);
+    let draws = Vec::from_iter((0..BURST).map(|_| driver.send(key.draw())));
+    let mut ids = Vec::from_iter(draws.into_iter().map(|draw| number(&draw.ok())));
+    ids.sort_unstable();
+    assert_eq!(ids, Vec::from_iter(1..=BURST));
+}
+
+pub(super) fn concurrent_updates_take_a_few_attempts_each(_: &Suite, driver: &Driver) {
+    let key = driver.key_in(LINEARIZABLE);
+    let updates = Vec::from_iter((0..UPDATES).map(|_| driver.send(key.op_with("append", json!({"value": "+"})))));
+    let attempts: u64 = updates.into_iter().map(|update| update.ok().as_u64().unwrap()).sum();
+    assert_eq!(driver.values(&key), ["+".repeat(UPDATES as usize)]);
+    assert!(attempts <= 4 * UPDATES, "{UPDATES} updates took {attempts} attempts");
 }

@@ -28,6 +28,8 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(everyday::conditions_and_updates_are_atomic);
     suite.each(everyday::lifetimes_are_changed_and_kept);
     suite.each(everyday::counters_return_their_values);
+    suite.each(everyday::a_burst_on_one_key_succeeds);
+    suite.each(everyday::concurrent_updates_take_a_few_attempts_each);
     locks::all_clients_share_one_lock(&suite);
     suite.each(locks::a_release_reports_a_loss_and_spares_the_next_holder);
     suite.each(routing::requests_go_to_owners);

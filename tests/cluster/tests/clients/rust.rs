@@ -127,13 +127,17 @@ async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
         "delete" => client.delete(delete_request(key)).await.map(drop)?.into(),
         "touch" => client.touch(touch_request(key, request.time("ttl_ms"))).await?.is_some().into(),
         "append" => {
-            let append = |old: Option<Bytes>| [&old.unwrap_or_default()[..], request.text("value").as_bytes()].concat();
+            let mut calls = 0;
+            let append = |old: Option<Bytes>| {
+                calls += 1;
+                [&old.unwrap_or_default()[..], request.text("value").as_bytes()].concat()
+            };
             if request.is("keep_ttl") {
                 client.update_keeping_ttl(key, append).await?;
             } else {
                 client.update(key, append).await?;
             }
-            Value::Null
+            calls.into()
         }
         "range" => {
             let mut pages = client.pages(RangeRequest { key: Some(key), ..Default::default() });
