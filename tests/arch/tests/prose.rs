@@ -81,7 +81,14 @@ const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 6] = [
     // The state of an engine on trial and the code of a warning, which operators see. Both are about opening a store.
     (
         "Opening StoreOpening",
-        &["host/logic/src/port/store.rs", "host/format/", "host/node/", "host/os/", "host/server/"],
+        &[
+            "host/logic/src/port/store.rs",
+            "host/cli/src/cluster/scrub.rs",
+            "host/format/",
+            "host/node/",
+            "host/os/",
+            "host/server/",
+        ],
     ),
     ("mks_guest_sdk floor_char_boundary", &[""]),
     // A method of fjall.

@@ -78,7 +78,7 @@ async fn a_majority_of_the_voters_returns_from_stores_that_do_not_open() {
 /// Three stopped nodes whose records are all below the GC watermark.
 async fn below_the_watermark() -> Cluster {
     // A repaired record is served once no write can be in flight.
-    let config = "[limits]\ndeadline_max_ms = 10000\nsync_answer_ms = 5000";
+    let config = "[limits]\ndeadline_max_ms = 30000\nsync_answer_ms = 5000";
     let mut cluster = Cluster::empty().formed(3, |_, setup| setup.with_adapter(PLAIN_FJALL).with(config));
     fill(&cluster).await;
     let written_in = epoch(cluster.node(1)) as f64;

@@ -27,15 +27,17 @@ fn rebuilding(node: NodeId, stage: RebuildStage) -> Warning {
     Code::Rebuilding.warn(text, "mks moves --watch")
 }
 
-/// The warning about this node's rebuild, if a whole member can take its clients.
+/// The warning about this node's rebuild, unless all members that could take its clients are rebuilt too.
 ///
 /// A rolling restart waits for `/ready`, and must not stop another owner while this one counts in no quorum.
 pub(in crate::service::status) fn not_ready(handle: &Handle) -> Option<Warning> {
-    let state = handle.state.load();
+    let (state, view) = (handle.state.load(), handle.view.load());
     let stage = state.rebuilds.stage(handle.node).filter(|stage| *stage != RebuildStage::Requested)?;
-    let is_whole = |peer: &PeerView| state.has_living(peer.node) && state.rebuilds.stage(peer.node).is_none();
-    let has_substitute = handle.view.load().peers.iter().any(|peer| peer.is_reachable() && is_whole(peer));
-    has_substitute.then(|| rebuilding(handle.node, stage))
+    let others = || view.peers.iter().filter(|peer| state.has_living(peer.node));
+    let is_whole = |peer: &PeerView| (peer.alive || peer.linked) && state.rebuilds.stage(peer.node).is_none();
+    // Just after a start, no peer is linked yet.
+    let is_needed = others().any(|peer| peer.linked) && !others().any(is_whole);
+    (!is_needed).then(|| rebuilding(handle.node, stage))
 }
 
 pub(in crate::service::status) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
