@@ -2,7 +2,6 @@
 //! safe.
 
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
-use crate::fairness::UpdatePauses;
 use crate::queues::Queues;
 use crate::transport::connect::{
     ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
@@ -73,7 +72,6 @@ pub struct Client {
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
     /// The keyspaces whose data type was checked for [`Client::add_and_get`].
     pub(crate) counter_keyspaces: Arc<RwLock<HashSet<String>>>,
-    pub(crate) update_pauses: Arc<UpdatePauses>,
     pub(crate) queues: Arc<Queues>,
     /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
     pub(crate) leases: watch::Sender<()>,
@@ -104,7 +102,6 @@ impl Client {
             regions_of_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
             counter_keyspaces: Arc::default(),
-            update_pauses: Arc::default(),
             queues: Arc::default(),
             leases: watch::Sender::new(()),
             routes: None,

@@ -65,7 +65,6 @@ mod message;
 mod error;
 mod transport;
 
-mod fairness;
 mod queues;
 mod client;
 mod choice;

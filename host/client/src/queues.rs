@@ -1,7 +1,10 @@
 //! Queues the requests of one client that would harm each other if all ran at once.
 
+mod fairness;
+
 use crate::error::{Error, refusal};
 use crate::transport::routes::keyspace_of;
+use fairness::UpdatePauses;
 use mks_proto::v1::Key;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
@@ -23,11 +26,17 @@ pub(crate) struct Queues {
     losers: Windows,
     /// The lookups of a keyspace's data type. The first one serves the others.
     lookups: Windows,
+    pub(crate) update_pauses: UpdatePauses,
 }
 
 impl Default for Queues {
     fn default() -> Self {
-        Self { writes: Windows::new(WRITES_MAX), losers: Windows::new(1), lookups: Windows::new(1) }
+        Self {
+            writes: Windows::new(WRITES_MAX),
+            losers: Windows::new(1),
+            lookups: Windows::new(1),
+            update_pauses: UpdatePauses::default(),
+        }
     }
 }
 

@@ -87,7 +87,7 @@ impl Client {
         ttl: UpdatedTtl,
         mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
-        if let Some(turn) = self.update_pauses.paused_until(&key) {
+        if let Some(turn) = self.queues.update_pauses.paused_until(&key) {
             sleep_until(turn).await;
         }
         let mut attempts = 0_u32;
@@ -110,7 +110,7 @@ impl Client {
             let error = match result {
                 Ok(written) => {
                     if attempts > 1 {
-                        self.update_pauses.record_win(key, spent / attempts);
+                        self.queues.update_pauses.record_win(key, spent / attempts);
                     }
                     return Ok(written);
                 }
