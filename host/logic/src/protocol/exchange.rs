@@ -194,6 +194,8 @@ pub enum Found {
     Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes },
     /// The records to send to the peer, as [`SyncAnswer::Records`].
     Records { records: Vec<(Key, Record)>, more: bool, next: Bytes },
+    /// The read has failed at this damaged record, which scrub must repair first.
+    Damaged(Key),
     /// The store failed to read, or the peer sent malformed digests.
     Failed,
 }

@@ -328,7 +328,7 @@ impl Session {
                 }
                 self.repair(records)
             }
-            Found::Digests(None) | Found::Failed => SyncAction::Done(End::Unready),
+            Found::Digests(None) | Found::Damaged(_) | Found::Failed => SyncAction::Done(End::Unready),
             Found::Lists { .. } => SyncAction::Done(End::InvalidAnswer),
         }
     }

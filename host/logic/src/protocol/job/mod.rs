@@ -163,8 +163,9 @@ impl Job {
     #[must_use]
     pub fn done(self, outcome: Outcome) -> Done {
         let job = self.id();
-        let damaged = match &self {
-            Self::Write(WriteJob { key, .. }) | Self::Read(ReadJob { key, .. }) => {
+        let damaged = match (&self, &outcome) {
+            (_, Outcome::Compared(Found::Damaged(key))) => Some(key.clone()),
+            (Self::Write(WriteJob { key, .. }) | Self::Read(ReadJob { key, .. }), _) => {
                 (outcome.refusal() == Some(Refused::DamagedRecord)).then(|| key.clone())
             }
             _ => None,
@@ -227,7 +228,7 @@ impl Outcome {
             Self::Called(_) | Self::Decided(_) => false,
             Self::Bound(bound) => bound.is_none(),
             Self::Packed(outcome) => matches!(**outcome, PackOutcome::Failed),
-            Self::Compared(found) => matches!(found, Found::Failed),
+            Self::Compared(found) => matches!(found, Found::Damaged(_) | Found::Failed),
             Self::Scrubbed(outcome) => matches!(outcome, ScrubOutcome::Failed),
             Self::Moved(outcome) => matches!(outcome, MoveOutcome::Failed),
             Self::Gc(outcome) => matches!(outcome, GcOutcome::Failed),

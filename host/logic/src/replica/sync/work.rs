@@ -10,6 +10,7 @@ use crate::replica::{Ports, find};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::cell::Cell;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -31,7 +32,8 @@ const READ_BYTES_MAX: usize = 256 << 20;
 /// record or bucket is always included.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
-    let scan = |range, nonce, whole| RangeScan { ports, range, nonce, whole };
+    let damaged = &Cell::new(None);
+    let scan = |range, nonce, whole| RangeScan { ports, range, nonce, whole, damaged };
     // During a partition move, the new owner must be able to distinguish damaged records from absent records.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
@@ -46,7 +48,7 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
         }
         Work::Page { range, buckets, after, whole } => page(scan(range, 0, *whole), buckets, after, bytes_max),
     };
-    done.unwrap_or(Found::Failed)
+    done.unwrap_or_else(|_| damaged.take().map_or(Found::Failed, Found::Damaged))
 }
 
 /// The parameters of a scan over the records of a range.
@@ -57,6 +59,8 @@ struct RangeScan<'a> {
     nonce: u64,
     /// If true, a damaged record fails the scan. Otherwise the record is skipped.
     whole: bool,
+    /// Takes the key of a damaged record.
+    damaged: &'a Cell<Option<Key>>,
 }
 
 /// Returns a hash of the key, which selects the record's slice of its bucket, and a hash of key and contents, which is
@@ -107,6 +111,7 @@ impl RangeScan<'_> {
         self.ports.store.scan(Table::Records, &start, end, &mut |engine_key, value| {
             let Ok(record) = Record::decode(&Bytes::copy_from_slice(value)) else {
                 damaged = true;
+                self.damaged.set(Key::from_engine_key(engine_key));
                 return ControlFlow::Continue(());
             };
             if !self.is_of_age(&record) || !self.is_shared(engine_key) {

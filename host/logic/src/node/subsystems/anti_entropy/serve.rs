@@ -168,7 +168,9 @@ impl AntiEntropy {
             }
             Found::Lists { lists, covered } => SyncAnswer::Lists { lists, covered },
             Found::Records { records, more, next } => SyncAnswer::Records { records, more, next, refused },
-            Found::Sketches(_) | Found::Differences { .. } | Found::Failed => SyncAnswer::Refused(SyncRefused::Store),
+            Found::Sketches(_) | Found::Differences { .. } | Found::Damaged(_) | Found::Failed => {
+                SyncAnswer::Refused(SyncRefused::Store)
+            }
         };
         if served.is_move {
             // During a partition move, flush the store before responding. After the response, the requesting node may
