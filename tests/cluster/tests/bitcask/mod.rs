@@ -74,7 +74,7 @@ async fn a_node_with_a_damaged_bound_of_its_promises_refuses_to_start() {
         }
     }
     let log = node.start_refused();
-    assert!(log.contains("can't read the Paxos promises") && log.contains("damaged"), "{log}");
+    assert!(log.contains("the store is damaged") && log.contains("mks storage rebuild"), "{log}");
 }
 
 /// `MKS_SHADOW_WRITES` overrides the length of the load.
