@@ -98,8 +98,8 @@ wait_containers() {
 make_image() {
   local binary=${MKS_BIN:-}
   [ -z "${MKS_IMAGE:-}" ] || { echo "$MKS_IMAGE" >"$containers/image"; return; }
-  need_toolchain; need_package_tools
-  if [ -z "$binary" ]; then build_mks "$1"; binary="$(built_in "$1")/mks"; fi
+  need_basics; need_package_tools
+  if [ -z "$binary" ]; then need_toolchain; build_mks "$1"; binary="$(built_in "$1")/mks"; fi
   rm -rf "$containers/dist"
   deploy/package "$binary" "$containers/dist" image >/dev/null
   "$ENGINE" load --quiet --input "$containers"/dist/*.tar >/dev/null
