@@ -72,8 +72,8 @@ fn places(bytes: &[u8]) -> BTreeSet<usize> {
 
 /// Flips a bit at every `step`th place of each file.
 fn no_flip_gives_wrong_data(step: usize) {
-    let mut wrong = Vec::new();
     for layout in layouts() {
+        let mut wrong = Vec::new();
         let (images, whole) = images(&layout);
         for (image, state) in images.iter().zip(["idle", "closed"]) {
             let flips = image.files.iter().flat_map(|file| places(&file.1.used).into_iter().map(move |at| (file, at)));
@@ -90,8 +90,8 @@ fn no_flip_gives_wrong_data(step: usize) {
             }
             println!("{}, {state}: {reported} of {count} flips were reported", layout.engine);
         }
+        assert!(wrong.is_empty(), "wrong data without an error: {wrong:#?}");
     }
-    assert!(wrong.is_empty(), "wrong data without an error: {wrong:#?}");
 }
 
 #[test]

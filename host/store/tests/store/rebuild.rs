@@ -12,7 +12,7 @@ use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{Change, Durability, Table};
 use mks_logic::salvage::Salvage;
 use mks_store::rebuild::{self, Order};
-use mks_store::{Adapters, Options, open};
+use mks_store::{Adapters, Engine, Options, open};
 use std::fs;
 use std::path::Path;
 
@@ -82,6 +82,30 @@ fn each_damaged_store_gives_most_of_its_records_and_names_the_rest() {
             (cases, records) = (cases + 1, records + kept);
         }
         assert!(records > cases * usize::from(RECORDS) * 3 / 4, "{}: {records} in {cases} cases", layout.engine);
+    }
+}
+
+#[test]
+fn a_recycled_type_in_a_log_of_rocksdb_is_reported_and_costs_no_record() {
+    let of_rocksdb = layouts().into_iter().filter(|layout| layout.engine == Engine::RocksDb);
+    for (layout, part) in of_rocksdb.flat_map(|layout| [(layout.clone(), "MANIFEST-"), (layout, ".log")]) {
+        let origin = tempfile::tempdir().unwrap();
+        fill(&placed(&layout, origin.path()));
+        let image = Image::of(origin.path()).unwrap();
+        let logs = image.files.iter().filter(|(name, _)| name.to_str().unwrap().contains(part));
+        let (name, whole) = logs.max_by_key(|(_, content)| content.used.len()).unwrap();
+        // The type of the third record changes from 1 to 5. A header has 7 bytes, and ends with a length and the type.
+        let next = |at: usize| at + 7 + usize::from(u16::from_le_bytes([whole.used[at + 4], whole.used[at + 5]]));
+        let damaged = whole.flipped(next(next(0)) + 6, 2);
+        let victim = image.write_with(name, Some(&damaged));
+        let options = placed(&layout, victim.path());
+        let refusal = open(&options).err().unwrap().to_string();
+        assert!(refusal.contains("has a record of a wrong type"), "{refusal}");
+        order(victim.path());
+        rebuild::copy(&options, &Adapters::default(), &mut |_| true).unwrap().unwrap();
+        assert_eq!(salvaged(&options), usize::from(RECORDS), "{name:?}");
+        let kept = rebuild::damaged_stores(victim.path())[0].join("engine").join(name.file_name().unwrap());
+        assert!(fs::read(kept).unwrap().starts_with(&damaged.used), "{name:?} has changed");
     }
 }
 

@@ -3,6 +3,7 @@
 //! RocksDB throttles writers before it stalls them, syncs its directories, and recovers its write-ahead log (WAL) after
 //! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
+mod logs;
 mod view;
 mod steps;
 mod rewrite;
@@ -57,6 +58,7 @@ pub(crate) struct Rocks {
 impl Rocks {
     /// Opens or creates the database in `directory`.
     pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
+        logs::check(directory)?;
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         // The replay of the WAL ends with a flush, which can start a merge before the first `follow_free_space`.
         let is_paused = match mode {
@@ -87,6 +89,7 @@ impl Rocks {
     /// Opens the links to a damaged database. If its list of files is unusable, RocksDB makes one from the files that
     /// it can read. That list has no blob files.
     pub(crate) fn open_damaged(options: &Options, directory: &Path) -> Result<Self, StoreError> {
+        logs::reset_recycled_types(directory)?;
         Self::open(options, directory, OpenMode::Damaged).or_else(|_| {
             DB::repair(&database_options(options, OpenMode::Damaged), directory).map_err(|e| read_error(&e))?;
             Self::open(options, directory, OpenMode::Damaged)
