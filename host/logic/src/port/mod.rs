@@ -2,6 +2,7 @@
 
 mod store;
 mod resolver;
+mod rivals;
 mod data_type;
 mod inspector;
 mod adapter;
@@ -14,6 +15,8 @@ pub use engine::{
 };
 pub use inspector::{Finding, InspectError, InspectedRow, Inspectors};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
+pub(crate) use rivals::kept;
+pub use rivals::{TwoConflicts, siblings};
 pub use store::{
     BACK_ROWS, Batch, Change, DiskSpace, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, ShadowState,
     ShadowStats, Store, StoreError, StoreStats, Table, Visit,

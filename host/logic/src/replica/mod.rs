@@ -22,7 +22,7 @@ mod run;
 pub use decide::decide;
 pub use merge::{
     ConcurrentWrites, Fsync, MergeStats, Reading, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed,
-    needs_fsync, new_keys_limit_bytes, rivals, siblings, sync_writes, visible,
+    needs_fsync, new_keys_limit_bytes, rivals, sync_writes, visible,
 };
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};

@@ -250,7 +250,7 @@ impl Node {
             if plugin_input(policy, show, &listed.key, &listed.versions).is_none() {
                 continue;
             }
-            match (outputs.next(), policy.role) {
+            match (outputs.next().map(|output| output.of_last_call(&mut listed.versions)), policy.role) {
                 (Some(PluginOutput::View(Ok(answer))), _) => listed.versions = view_version(&listed.versions, answer),
                 (Some(PluginOutput::View(Err(error))), _) if !matches!(error, TypeError::NoSpace(_)) => {
                     return self.finish(step, tag, Err(OpError::Type { error }));
@@ -324,7 +324,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
         };
     }
     let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;
-    (merges && versions.len() > 1).then(|| PluginInput::Merge(Box::new(replica::siblings(key, versions))))
+    (merges && versions.len() > 1).then(|| PluginInput::merge(policy, key, versions))
 }
 
 /// Builds the version that returns the result of a CRDT query to the client. Its value is `answer`, and its timestamp

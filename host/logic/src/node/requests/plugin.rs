@@ -34,7 +34,6 @@ use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica;
-use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -244,8 +243,10 @@ impl Node {
             let lack = if is_busy { ResolveError::NoSpace(String::new()) } else { ResolveError::Unknown(resolver) };
             return self.finish_merge(step, tag, versions, context, Err(lack));
         }
-        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
-        let input = PluginInput::Merge(Box::new(replica::siblings(&op.key, &versions)));
+        let (Some(Op { kind: OpKind::Plugin(op), .. }), Some(policy)) = (self.ops.get(&tag), policy) else {
+            return impossible();
+        };
+        let input = PluginInput::merge(policy, &op.key, &versions);
         self.call_plugin(step, tag, resolver, input, PendingCall::Merge { versions, context });
     }
 
@@ -301,6 +302,10 @@ impl Node {
         }
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let output = match &mut op.pending {
+            Some(PendingCall::Merge { versions, .. }) => output.of_last_call(versions),
+            _ => output,
+        };
         let reply = match (op.pending.take(), output) {
             // This node has no memory to run the plugin now. The same request may succeed a moment later.
             (Some(PendingCall::View), PluginOutput::View(Err(TypeError::NoSpace(_)))) => {

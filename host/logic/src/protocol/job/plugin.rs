@@ -4,9 +4,10 @@
 use super::JobId;
 use crate::model::id::Key;
 use crate::model::time::MonoUs;
+use crate::model::version::Version;
 use crate::port::{
-    DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, Resolve, ResolveError, ResolverHash, Siblings,
-    States, TypeError,
+    DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, Policy, Resolve, ResolveError, ResolverHash,
+    Siblings, States, TwoConflicts, TypeError, siblings,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -39,19 +40,32 @@ pub enum PluginInput {
     Join(States),
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
+    MergeTwice(Box<TwoConflicts>),
     /// The values that a validator or a filter must decide about.
-    Inspect { argument: Bytes, rows: Vec<InspectedRow> },
+    Inspect {
+        argument: Bytes,
+        rows: Vec<InspectedRow>,
+    },
     /// The calls for the keys of a page or the puts of a batch. Each can fail without the others.
     Many(Vec<PluginInput>),
 }
 
 impl PluginInput {
+    /// The calls by which a resolver decides between the `rivals` of a read.
+    pub(crate) fn merge(policy: Policy, key: &Key, rivals: &[Version]) -> Self {
+        match TwoConflicts::of(policy, key, rivals) {
+            Some(conflicts) => Self::MergeTwice(Box::new(conflicts)),
+            None => Self::Merge(Box::new(siblings(key, rivals))),
+        }
+    }
+
     /// Returns the total size in bytes of the states or values that this call passes to the plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
             Self::View { states, .. } | Self::Join(states) => states.bytes(),
             Self::Merge(siblings) => siblings.values.iter().map(Bytes::len).sum(),
+            Self::MergeTwice(conflicts) => conflicts.bytes(),
             Self::Inspect { argument, rows } => argument.len() + rows.iter().map(InspectedRow::bytes).sum::<usize>(),
             Self::Many(inputs) => inputs.iter().map(Self::bytes).sum(),
         }
@@ -72,6 +86,10 @@ impl PluginInput {
                 PluginOutput::View(states.trimmed(types, plugin).and_then(|states| types.join(plugin, &states)))
             }
             Self::Merge(siblings) => PluginOutput::Merge(resolve.merge(plugin, siblings)),
+            Self::MergeTwice(conflicts) => {
+                let (rivals, verdict) = conflicts.merge(resolve, plugin);
+                PluginOutput::MergeTwice { rivals, verdict }
+            }
             Self::Inspect { argument, rows } => PluginOutput::Inspect(inspectors.inspect(plugin, argument, rows)),
             Self::Many(inputs) => {
                 PluginOutput::Many(inputs.iter().map(|one| one.call(plugin, types, resolve, inspectors)).collect())
@@ -87,10 +105,21 @@ pub enum PluginOutput {
     View(Result<Bytes, TypeError>),
     /// The result of merging a key's siblings with the keyspace's conflict resolver plugin.
     Merge(Result<Merged, ResolveError>),
+    /// The verdict of the last call, and the versions that it is about.
+    MergeTwice { rivals: Vec<Version>, verdict: Result<Merged, ResolveError> },
     /// One finding for each row.
     Inspect(Result<Vec<Finding>, InspectError>),
     /// One output for each input, in their order.
     Many(Vec<PluginOutput>),
+}
+
+impl PluginOutput {
+    /// Turns the output of two calls into that of the last one, and `asked` into its rivals.
+    pub(crate) fn of_last_call(self, asked: &mut Vec<Version>) -> Self {
+        let Self::MergeTwice { rivals, verdict } = self else { return self };
+        *asked = rivals;
+        Self::Merge(verdict)
+    }
 }
 
 impl PluginJob {

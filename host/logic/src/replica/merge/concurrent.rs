@@ -2,10 +2,10 @@
 //!
 //! Only a causal keyspace knows which versions a writer has read. Elsewhere a concurrent write looks like an overwrite.
 
-use super::reads::siblings;
 use crate::index::metadata::Row;
 use crate::model::id::{Dot, NodeId};
 use crate::model::version::Version;
+use crate::port::siblings;
 use crate::protocol::job::WriteJob;
 use crate::replica::shadow::Sample;
 use alloc::vec::Vec;

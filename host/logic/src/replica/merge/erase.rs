@@ -1,13 +1,13 @@
 //! Applies [erasing deletes](crate::model::erasure) to a working copy, before and after its resolver decides.
 
 use super::Ports;
-use super::reads::{kept, picked, siblings};
+use super::reads::picked;
 use super::working_copy::WorkingCopy;
 use crate::model::erasure::{self, KnownDelete, Survivors};
 use crate::model::id::Key;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::port::{Merged, ResolverHash, Role};
+use crate::port::{Merged, ResolverHash, Role, kept, siblings};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::WriteOutcome;
 use alloc::vec::Vec;

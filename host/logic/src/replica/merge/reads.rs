@@ -7,7 +7,9 @@ use crate::model::erasure::{self, Survivors};
 use crate::model::id::Key;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
-use crate::port::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
+use crate::port::{
+    Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, TwoConflicts, Verdict, kept, siblings,
+};
 use crate::protocol::error::OpError;
 use crate::protocol::message::Refused;
 use alloc::string::{String, ToString};
@@ -127,6 +129,11 @@ impl Reading {
             return self.into_values(key, wall_ms);
         }
         let rivals = rivals(policy, key, self.record.into_versions(), wall_ms)?;
+        if let Some((rivals, merged)) =
+            TwoConflicts::of(policy, key, &rivals).map(|both| both.merge(resolve, policy.resolver))
+        {
+            return visible(policy, key, rivals, merged.ok(), wall_ms);
+        }
         let merged = (rivals.len() > 1).then(|| resolve.merge(policy.resolver, &siblings(key, &rivals)).ok());
         visible(policy, key, rivals, merged.flatten(), wall_ms)
     }
@@ -141,7 +148,7 @@ pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<I
 /// The versions of a [`Reading`] between which a resolver that sees values must decide.
 ///
 /// # Errors
-/// [`OpError::NoVerdict`] if that takes two calls, which only an owner makes. Read repair then ends the conflict.
+/// [`OpError::NoVerdict`] if they are [`TwoConflicts`], and this node has not heard that deletes erase.
 pub fn rivals(policy: Policy, key: &Key, mut versions: Vec<Version>, wall_ms: u64) -> Result<Vec<Version>, OpError> {
     if !erases(policy, &versions) {
         versions.retain(|version| !(version.is_expired(wall_ms) || policy.erases && version.is_tombstone()));
@@ -152,6 +159,7 @@ pub fn rivals(policy: Policy, key: &Key, mut versions: Vec<Version>, wall_ms: u6
     match survivors.take_old_conflict() {
         None => Ok(survivors.values),
         Some(conflict) if survivors.values.is_empty() => Ok(conflict),
+        Some(conflict) if policy.erases => Ok([conflict, survivors.values].concat()),
         Some(_) => Err(no_verdict(policy, key)),
     }
 }
@@ -194,23 +202,9 @@ pub fn visible(
     Ok(versions)
 }
 
-pub(super) fn kept(versions: &[Version], rows: &[u32]) -> Vec<Version> {
-    rows.iter().filter_map(|row| versions.get(*row as usize).cloned()).collect()
-}
-
 fn no_verdict(policy: Policy, key: &Key) -> OpError {
     let shown = |part: &[u8]| part[..part.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string();
     let parts = [&key.partition_key, &key.sort_key].into_iter().filter(|part| !part.is_empty());
     let parts: Vec<String> = parts.map(|part| alloc::format!("\"{}\"", shown(part))).collect();
     OpError::NoVerdict { key: parts.join(" "), is_quarantined: policy.resolver == ResolverHash::NONE }
-}
-
-/// Converts the versions of one key into the input of a value resolver.
-#[must_use]
-pub fn siblings(key: &Key, versions: &[Version]) -> Siblings {
-    let mut columns = Columns::default();
-    describe(versions.iter().map(Row::of), &mut columns);
-    let key = [&key.partition_key[..], &key.sort_key[..]].concat().into();
-    let values = versions.iter().map(|version| version.value.clone().unwrap_or_default()).collect();
-    Siblings { key, versions: columns, values }
 }

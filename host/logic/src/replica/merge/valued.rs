@@ -4,13 +4,12 @@
 //! idempotent, commutative and associative.
 
 use super::Ports;
-use super::reads::{kept, siblings};
 use super::working_copy::{LiveVersion, WorkingCopy};
 use crate::index::metadata::Row;
 use crate::model::erasure;
 use crate::model::id::Key;
 use crate::model::version::Version;
-use crate::port::{Merged, ResolveError, ResolverHash};
+use crate::port::{Merged, ResolveError, ResolverHash, kept, siblings};
 use crate::protocol::message::Refused;
 use crate::replica::shadow::ShadowCollector;
 use alloc::vec::Vec;

@@ -100,7 +100,7 @@ fn a_report_belongs_to_one_pair_of_resolver_and_shadow() {
 fn merges_differ_only_if_clients_would_read_different_values() {
     let key = Key { keyspace: UNIONS, ..key("cart") };
     let versions = [version(1, 1, Hlc(1), Some("a")), version(2, 1, Hlc(2), None), version(3, 1, Hlc(3), Some("ab"))];
-    let siblings = replica::siblings(&key, &versions);
+    let siblings = crate::port::siblings(&key, &versions);
     let shadows: Shadows = [(UNIONS, shadow(LWW_PLUGIN, UNION_PLUGIN))].into();
     let run = |merged: Merged, rules: FakeResolver| {
         Replay::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
