@@ -87,7 +87,7 @@ fn each_damaged_store_gives_most_of_its_records_and_names_the_rest() {
 
 #[test]
 fn a_recycled_type_in_a_log_of_rocksdb_is_reported_and_costs_no_record() {
-    let of_rocksdb = layouts().into_iter().filter(|layout| layout.engine == Engine::RocksDb);
+    let of_rocksdb = layouts().filter(|layout| layout.engine == Engine::RocksDb);
     for (layout, part) in of_rocksdb.flat_map(|layout| [(layout.clone(), "MANIFEST-"), (layout, ".log")]) {
         let origin = tempfile::tempdir().unwrap();
         fill(&placed(&layout, origin.path()));
