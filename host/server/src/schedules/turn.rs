@@ -12,6 +12,8 @@ use std::time::Duration;
 /// The limits of how long a backup waits for the cluster or the repository. Between them, it waits for half a period.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
+/// The end of the warning about a last backup that is gone. The warning stays until the next backup.
+const OLDER_COPY: &str = "is gone. Unless you deleted it, an older copy of the repository is mounted";
 
 /// A finished backup of the schedule.
 struct FinishedBackup {
@@ -40,9 +42,10 @@ impl<'a> ScheduleTurn<'a> {
         let repository = self.open().await?;
         if let Some(last) = self.sufficient_backup(&repository).await? {
             self.prune(&repository).await?;
-            self.check(&repository, 0.0).await?;
+            self.check(&repository, 0.0, self.details.damage.clone().filter(|text| text.ends_with(OLDER_COPY))).await?;
             return self.report(&repository, last).await;
         }
+        let gap = self.missing_backup(&repository).await;
         match self.back_up(&repository).await {
             Ok(saved) => self.report(&repository, saved).await?,
             Err(error) => {
@@ -54,7 +57,7 @@ impl<'a> ScheduleTurn<'a> {
             }
         }
         self.prune(&repository).await?;
-        self.check(&repository, self.details.options.check_share(self.schedule.timing.every_ms)).await
+        self.check(&repository, self.details.options.check_share(self.schedule.timing.every_ms), gap).await
     }
 
     /// Opens the repository. Once the schedule has a backup, that must be the repository of this backup.
@@ -87,17 +90,21 @@ impl<'a> ScheduleTurn<'a> {
         let has_id = self.details.repository.is_some() && repository.identity().await? == self.details.repository;
         match repository.manifest(&last.name).await {
             Ok(manifest) => Ok(has_id || manifest.cluster == self.state.cluster),
-            Err(error) if error.kind() == ErrorKind::NoBackup && has_id => {
-                tracing::warn!(
-                    name = last.name,
-                    "the repository lacks the schedule's last backup. Unless you deleted that, this is an older copy"
-                );
-                Ok(true)
-            }
-            Err(error) if error.kind() == ErrorKind::NoBackup => Ok(false),
+            Err(error) if error.kind() == ErrorKind::NoBackup => Ok(has_id),
             Err(error) if error.is_of_one_file() => Ok(true),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns a warning if the repository lacks the schedule's last backup.
+    async fn missing_backup(&self, repository: &Repository) -> Option<String> {
+        let name = &self.schedule.last.as_ref()?.name;
+        repository.manifest(name).await.err().filter(|error| error.kind() == ErrorKind::NoBackup)?;
+        tracing::warn!(
+            name,
+            "the repository lacks the schedule's last backup. Unless you deleted that, this is an older copy"
+        );
+        Some(format!("{name} {OLDER_COPY}"))
     }
 
     /// The schedule's last backup, unless a new one is due, or would have a keyspace that the last one lacks.
@@ -179,18 +186,19 @@ impl<'a> ScheduleTurn<'a> {
         pruned.map(drop).context("the backup is complete, but older ones were not deleted")
     }
 
-    /// Reads a `share` of the objects, and those that are known as damaged.
-    async fn check(&self, repository: &Repository, share: f64) -> anyhow::Result<()> {
+    /// Reads a `share` of the objects, and those that are known as damaged. Reports their damage, or else `gap`.
+    async fn check(&self, repository: &Repository, share: f64, gap: Option<String>) -> anyhow::Result<()> {
         if self.state.level < BACKUP_DETAILS_LEVEL {
             return Ok(());
         }
         let checked = repository.check_share(self.details.check_cursor, share).await;
         let checked = checked.context("the backup is complete, but the repository was not checked")?;
-        if (checked.cursor, &checked.damage) == (self.details.check_cursor, &self.details.damage) {
+        let damage = checked.damage.or(gap);
+        if (checked.cursor, &damage) == (self.details.check_cursor, &self.details.damage) {
             return Ok(());
         }
         let schedule = self.target.to_owned();
-        self.propose(BackupChange::Checked { schedule, cursor: checked.cursor, damage: checked.damage }).await
+        self.propose(BackupChange::Checked { schedule, cursor: checked.cursor, damage }).await
     }
 
     pub(super) async fn propose(&self, change: BackupChange) -> anyhow::Result<()> {

@@ -106,8 +106,9 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
         assert!(warns("BACKUP_FAILED") && shell.listed("backups").iter().all(|name| !name.starts_with("near")));
     }
     // Without its backups, the schedule's own repository is like an older copy of it.
-    shell.succeeds("rm -r repo own/backups/*; mv own repo");
-    let has_warned = async |cluster: &Cluster| cluster.node(1).log().contains("lacks the schedule's last backup");
-    cluster.eventually("the log warns of an older copy", has_warned).await;
+    shell.succeeds("mks backup schedule near --every 366d --except cache; rm -r repo own/backups/*; mv own repo");
+    let has_warned = async |_: &Cluster| shell.succeeds("mks status").contains("an older copy of the repository");
+    cluster.eventually("the cluster warns of an older copy", has_warned).await;
+    assert!(warns("BACKUP_DAMAGED"));
     cluster.eventually("the schedule goes on", async |_| !warns("BACKUP_FAILED")).await;
 }

@@ -133,14 +133,6 @@ impl ClusterSnapshot {
         if is_by_region { definition.n().min(self.region_copies) } else { definition.n() }
     }
 
-    /// Whether quorums that don't overlap here may have overlapped within a region. A backup does not record regions.
-    fn may_lose_overlap(&self, definition: &KeyspaceDefinition) -> bool {
-        let (n, r, w) = (definition.n(), definition.r(), definition.w());
-        // R = W = 1 fits regions with one copy, but without regions it is more likely low on purpose.
-        let copies_min = r.max(w).max(if self.region_copies > 0 { 1 } else { 2 });
-        r + w <= self.quorum_max(definition) && (copies_min..r + w).any(|copies| n.is_multiple_of(copies))
-    }
-
     /// Changes N, and makes both quorums majorities.
     fn set_n(&self, definition: &mut KeyspaceDefinition, n: u32) {
         definition.n = Some(n);
@@ -391,7 +383,7 @@ fn step<'a>(
         } else if wanted.r().max(wanted.w()) > cluster.quorum_max(&wanted) {
             cluster.set_n(&mut wanted, n);
             remarks.push(format!("keyspace {name} gets r = w = {}, as they count one region's owners", wanted.w()));
-        } else if cluster.may_lose_overlap(&wanted) {
+        } else if wanted.r() + wanted.w() <= cluster.quorum_max(&wanted) {
             remarks.push(format!(
                 "keyspace {name} keeps r = {} and w = {} of {} owners, so a read may miss a write. `mks keyspace alter` \
                  raises them",

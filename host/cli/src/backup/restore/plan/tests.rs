@@ -86,11 +86,15 @@ fn only_the_same_restore_goes_on() {
 }
 
 #[test]
-fn quorums_that_are_low_on_purpose_get_no_remark() {
-    let of = |region_copies, n, r, w| {
-        let definition = KeyspaceDefinition { n: Some(n), r: Some(r), w: Some(w), ..KeyspaceDefinition::default() };
-        ClusterSnapshot { region_copies, ..ClusterSnapshot::default() }.may_lose_overlap(&definition)
+fn quorums_that_do_not_overlap_get_a_remark() {
+    let has_remark = |region_copies, n, r, w| {
+        let mut stored = orders();
+        stored.definition = Definition { n, r, w, ..stored.definition };
+        let (cluster, mut remarks) =
+            (ClusterSnapshot { owners_max: 6, region_copies, ..ClusterSnapshot::default() }, Vec::new());
+        assert!(step(&cluster, 1, (&stored, None), &Choices::default(), &mut remarks).is_ok());
+        remarks.concat().contains("a read may miss a write")
     };
-    assert_eq!([of(0, 3, 1, 1), of(0, 3, 1, 2), of(0, 5, 2, 2)], [false; 3]);
-    assert_eq!([of(0, 4, 2, 2), of(3, 3, 1, 1)], [true; 2]);
+    assert_eq!([has_remark(0, 3, 1, 1), has_remark(0, 6, 2, 2), has_remark(3, 3, 1, 1)], [true; 3]);
+    assert_eq!([has_remark(0, 3, 2, 2), has_remark(3, 6, 2, 2)], [false; 2]);
 }
