@@ -44,18 +44,21 @@ pub(crate) struct RestoreBatch {
     pub(crate) undo: Option<Undo>,
     /// The time since an earlier call with the same records.
     pub(crate) repeats_after_ms: Option<u64>,
+    /// The id that such calls share, if the caller has chosen one.
+    pub(crate) call_id: Option<u128>,
     /// Whether a key that the cluster refuses becomes an outcome. Otherwise it fails the call.
     pub(crate) lists_refusals: bool,
 }
 
 /// Restores the records of `load`, and returns the outcome of each.
 pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyOutcome>, Fault> {
-    let RestoreBatch { state, keyspace, records, undo, repeats_after_ms, lists_refusals } = load;
+    let RestoreBatch { state, keyspace, records, undo, repeats_after_ms, call_id, lists_refusals } = load;
     let skew_ms = handle.limits.clock_offset_max_ms;
     let attempt = Attempt {
         undo,
         wall_ms: checked_wall_ms(handle),
         repeats_since_ms: repeats_after_ms.map(|after_ms| wall_ms().saturating_sub(after_ms).saturating_sub(skew_ms)),
+        id: call_id.map_or_else(request_id, Ok)?,
     };
     let plugins = Arc::clone(&handle.plugins);
     // Checksums and plugins must not delay the event loop.
@@ -142,7 +145,7 @@ async fn finish(
             Progress::Done(outcome) => return Ok(outcome),
         };
         let mut request = restore.request();
-        if restore.needs_request_ids() && !request.operation.reads() {
+        if request.request_id.is_none() && restore.needs_request_ids() && !request.operation.reads() {
             request.request_id = Some(request_id()?);
         }
         progress = match call_with_retries(handle, &request, RETRY_LIMIT).await {

@@ -4,20 +4,21 @@
 mod endings;
 pub(crate) mod operators;
 pub(crate) mod lists;
+mod retries;
 
+use crate::excuse::Excuse;
 use crate::fault::Fault;
 use crate::history::{Action, History, Observed};
 use crate::mocks::inspectors::is_always_valid;
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
-use crate::plan::{MS, Plan, START_MS, part};
+use crate::plan::{Plan, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};
-use mks_logic::cluster::Keyspace;
+use mks_logic::cluster::PUT_RECEIPTS_LEVEL;
 use mks_logic::model::context::{Context, Span};
-use mks_logic::model::id::{Epoch, Key, NodeId, RegionId};
-use mks_logic::model::limits::Limits;
+use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
@@ -31,9 +32,6 @@ const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
 /// The request deadlines in runs that test tombstone GC. The deadlines are short, because GC runs often there and must
 /// wait for unfinished writes.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
-
-/// In runs with validators: the share of acknowledged puts whose reply is lost. Their retry may meet a new validator.
-const LOST_ACKS_PERCENT: u64 = 20;
 
 /// A request that waits for its reply.
 #[derive(Clone, Debug)]
@@ -55,6 +53,8 @@ pub struct PendingRequest {
     pub coordinates: bool,
     /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
+    /// Whether all nodes wrote receipts for causal puts when the client first sent the request.
+    pub is_upgraded: bool,
 }
 
 impl PendingRequest {
@@ -77,10 +77,8 @@ pub struct Clients {
     sloppy: Rng,
     /// Decides which reads become range reads or scans.
     pages: Rng,
-    /// Decides which node gets the retry of a data type operation.
+    /// Decides which writes are retried, and through which node.
     retries: Rng,
-    /// Whether the workload sends data type operations.
-    typed: bool,
     /// Whether the keyspaces may have validators.
     is_validated: bool,
     /// Randomly decides which values get an expiry time, and which CRDT operations become deletes.
@@ -107,13 +105,11 @@ impl Clients {
         let sloppy = Rng::new(plan.seed, part::SLOPPY + 1);
         let pages = Rng::new(plan.seed, part::LISTS + (1 << 32));
         let retries = Rng::new(plan.seed, part::RETRIES);
-        let typed = plan.workload.is_typed();
         Self {
             rng,
             sloppy,
             pages,
             retries,
-            typed,
             is_validated: plan.faults.has(Fault::Validator),
             endings: Rng::new(plan.seed, part::ENDINGS + (1 << 32)),
             reaches: Rng::new(plan.seed, part::REGIONS + (1 << 32)),
@@ -155,38 +151,9 @@ impl Clients {
             return None;
         }
         self.sent += 1;
-        // A client may send the retry of a CRDT operation to any node, as real gRPC clients do.
-        if let Some(mut again) = self.to_retry[client].take_if(|_| self.typed).filter(|again| is_recent(again, sim)) {
-            if !alive.contains(&again.node) || self.retries.chance(60) {
-                again.node = self.retries.pick(&alive);
-            }
-            let machine = &sim.machines[again.node.0 as usize - 1];
-            again.boot_id = machine.boot_id;
-            again.request.retried = true;
-            (again.sent_us, again.sent_mono_us) = sent(machine, sim.now_us);
-            let node = again.node;
-            let request = again.request.clone();
-            forget_other_home(&again, sim);
+        if let Some(again) = self.take_retry(client, sim) {
+            let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
-        }
-        // Retry a put or delete on the same coordinator, because only that node remembers the request id. If it has
-        // restarted, skip the retry in a causal keyspace, where it would create a second sibling.
-        let knows = |pending: &PendingRequest| {
-            let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
-            let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            // A late retry acts like a new write, and could resurrect a deleted value. A retry is late if the epoch has
-            // advanced more than once since the first attempt.
-            let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
-            alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
-        };
-        if let Some(again) = self.to_retry[client].take().filter(knows) {
-            let node = again.node;
-            let request = again.request.clone();
-            let machine = &sim.machines[node.0 as usize - 1];
-            let boot_id = machine.boot_id;
-            let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
-            forget_other_home(&again, sim);
-            return Some((node, self.put(PendingRequest { boot_id, sent_us, sent_mono_us, ..again }), request));
         }
         let node = self.rng.pick(&alive);
         let known = &self.known[client];
@@ -205,7 +172,7 @@ impl Clients {
             quorum: self.quorum(&sim.plan, writes),
             durability: (writes && self.rng.chance(sim.plan.weak_percent)).then_some(Durability::Os),
             deadline_ms: self.rng.pick(if hasty { &DEADLINES_SHORT_MS } else { &DEADLINES_MS }),
-            request_id: writes.then(|| id(self.rng.draw(), sim)),
+            request_id: writes.then(|| retries::request_id(client, self.rng.draw(), sim)),
             context: context.map(|context| context_to_send(context, &sim.plan)),
             sloppy: writes && self.sloppy.chance(sim.plan.sloppy_percent),
             connection: 1 + client as u64,
@@ -278,9 +245,20 @@ impl Clients {
         let machine = &sim.machines[node.0 as usize - 1];
         let boot_id = machine.boot_id;
         let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
-        let coordinates = coordinates(&request, machine);
-        let epoch = sim.log.state.epoch;
-        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
+        let coordinates = retries::coordinates(&request, machine);
+        let (epoch, is_upgraded) = (sim.log.state.epoch, sim.is_everywhere(PUT_RECEIPTS_LEVEL));
+        self.put(PendingRequest {
+            client,
+            request,
+            node,
+            boot_id,
+            sent_us,
+            sent_mono_us,
+            events,
+            coordinates,
+            epoch,
+            is_upgraded,
+        })
     }
 
     /// Returns the values and the causal context that the simulator's own requests last saw for the key with index
@@ -333,39 +311,25 @@ impl Clients {
     /// request is not pending.
     pub fn replied(&mut self, ticket: Ticket, reply: &Reply, sim: &mut SimState) -> Option<PendingRequest> {
         let pending = self.open.remove(&ticket)?;
-        if let Some(client) = pending.client.filter(|_| reply.is_ok() && self.loses_ack(&pending, &sim.plan)) {
+        if let Some(client) = pending.client.filter(|_| reply.is_ok() && self.loses_ack(&pending, sim)) {
             self.to_retry[client] = Some(pending.clone());
             return Some(pending);
         }
-        let mut all_good = true;
         for (at, reply) in pending.answers(reply, sim) {
-            all_good &= reply.is_ok();
             record_reply(&mut sim.history, at, &reply, sim.now_us, is_durable(&pending.request, &sim.plan));
             let client = pending.client.unwrap_or(self.known.len() - 1);
             self.observe(client, &sim.history.events[at], &reply, sim.plan.workload);
         }
-        let is_write = !pending.request.operation.reads();
-        let reply_is_lost = is_write && sim.plan.full_read_quorum().is_some() && self.retries.chance(50);
-        let retry = (!all_good || reply_is_lost) && pending.coordinates && self.rng.chance(60);
-        if let Some(client) = pending.client.filter(|_| retry) {
-            self.to_retry[client] = Some(pending.clone());
-        }
+        self.may_retry(&pending, reply, &sim.plan);
         Some(pending)
     }
 
-    /// Randomly decides that a client misses the acknowledgement of a put, if the coordinator will know its retry.
-    fn loses_ack(&mut self, pending: &PendingRequest, plan: &Plan) -> bool {
-        let is_put = matches!(pending.request.operation, Operation::Put { .. });
-        let is_remembered = pending.coordinates && plan.limits.request_ids_max == Limits::default().request_ids_max;
-        self.is_validated && is_put && is_remembered && self.retries.chance(LOST_ACKS_PERCENT)
-    }
-
-    /// Drops the pending requests of a crashed node, and returns the clients that sent them. If a dropped request is a
-    /// CRDT operation, its client retries it with a chance of 80 %.
+    /// Drops the pending requests of a crashed node, and returns the clients that sent them. Clients retry 80 % of the
+    /// dropped writes.
     pub fn on_crash(&mut self, node: NodeId) -> Vec<usize> {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
         let lost: Vec<PendingRequest> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
-        for pending in lost.iter().filter(|pending| self.typed && !pending.request.operation.reads()) {
+        for pending in lost.iter().filter(|pending| !pending.request.operation.reads()) {
             if let Some(client) = pending.client.filter(|_| self.retries.chance(80)) {
                 self.to_retry[client] = Some(pending.clone());
             }
@@ -386,33 +350,12 @@ impl Clients {
     }
 }
 
-/// A request whose attempts have different home regions binds no region alone.
-fn forget_other_home(retry: &PendingRequest, sim: &mut SimState) {
-    let home = sim.home_of(retry.node, retry.request.reach);
-    for at in &retry.events {
-        let event = &mut sim.history.events[*at];
-        event.home = if event.home == home { home } else { RegionId::NONE };
-    }
-}
-
 /// Returns the causal context that the simulated client sends. An injected bug may corrupt it.
 fn context_to_send(context: Context, plan: &Plan) -> Context {
     if plan.mutation != Some(Mutation::PlainMaximum) {
         return context;
     }
     context.spans().iter().map(|span| Span { first: 1, ..*span }).collect()
-}
-
-/// Makes a request id. The id of a CRDT operation is a UUIDv7, which contains its creation time.
-fn id(number: u64, sim: &SimState) -> u128 {
-    let made_ms = u128::from(START_MS + sim.now_us / MS);
-    let uuid = made_ms << 80 | 7 << 76 | 2 << 62 | u128::from(number >> 2);
-    if sim.plan.workload.is_typed() { uuid } else { number.into() }
-}
-
-/// Whether a request is less than a minute old. Clients do not retry older requests.
-fn is_recent(pending: &PendingRequest, sim: &SimState) -> bool {
-    pending.events.iter().all(|at| sim.now_us < sim.history.events[*at].began + 60_000 * MS)
 }
 
 fn sent(machine: &Machine, now_us: u64) -> (u64, u64) {
@@ -432,36 +375,17 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // Record a write that needed hints to reach W as unacknowledged. Quorum reads may miss it until the hints are
-        // delivered, and only clocks order it against other writes.
-        Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
             event.ended = Some(now_us);
         }
-        Ok(_) if durable => event.ended = Some(now_us),
-        Ok(_) | Err(_) => {}
-    }
-}
-
-/// Whether `machine` may receive a retry of `request` without the risk of writing it twice.
-///
-/// A put or delete must go to an owner of the key. A non-owner might forward it to an owner that does not know the
-/// first attempt.
-///
-/// Always false for a batch, whose items may go to an owner that has restarted and forgotten them.
-fn coordinates(request: &Request, machine: &Machine) -> bool {
-    let state = &machine.state;
-    match &request.operation {
-        Operation::Delete { key } if state.keyspaces.get(&key.keyspace).is_some_and(Keyspace::typed) => true,
-        Operation::Put { key, .. } | Operation::Delete { key } => {
-            let home = request.reach.home(state, machine.id);
-            state.owners_in(key.place(state.partition_bits).partition, key.keyspace, home).has(machine.id)
+        Ok(_) if history.excuses.get(&at) == Some(&Excuse::RetryAsNewWrite) => {}
+        Ok(_) if !durable => _ = history.excuses.insert(at, Excuse::Unsynced),
+        Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {
+            history.excuses.insert(at, Excuse::Sloppy);
         }
-        // Any node can accept the retry of a CRDT operation. A non-owner forwards the retry to the owner that knows the
-        // request id.
-        Operation::Apply { .. } => true,
-        _ => false,
+        Ok(_) => event.ended = Some(now_us),
+        Err(_) => {}
     }
 }
 

@@ -4,6 +4,7 @@
 pub mod register;
 pub mod backups;
 
+use crate::excuse::Excuse;
 use mks_logic::model::id::{Key, RegionId};
 use mks_logic::model::time::Hlc;
 use register::{Call, Value};
@@ -107,6 +108,10 @@ pub struct History {
     pub attempted: BTreeSet<(usize, u64)>,
     /// The expiry time of each expiring write, in Unix milliseconds. A write is given by its index in `events`.
     pub expiries: BTreeMap<usize, u64>,
+    /// Why an acknowledged write binds no read, or only late ones. A write is given by its index in `events`.
+    pub excuses: BTreeMap<usize, Excuse>,
+    /// The keys of the ranges and scans of a linearizable keyspace.
+    pub range_reads: Vec<Event>,
     /// The requests of a run with a linearizable keyspace. Its `events` are only those of watching clients.
     pub registers: Vec<RegisterEvent>,
     /// The touches of a run under last-write-wins. The index of each is its number.

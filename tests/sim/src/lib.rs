@@ -10,12 +10,14 @@
 //! - [`plan`] derives the parameters of a run from its seed.
 //! - [`world`] runs the events, on the [`mocks`].
 //! - [`invariants`] has the oracles, one in each file.
+//! - [`excuse::Excuse`] lists the cases that the oracles leave out.
 //! - [`workloads`] generates the requests of clients.
 //! - [`fault::Fault`] lists the injected faults.
 //! - [`mutation::Mutation`] lists the deliberate bugs that the invariants must catch.
 
 pub mod rng;
 pub mod trace;
+pub mod excuse;
 pub mod history;
 pub mod workloads;
 pub mod fault;

@@ -6,6 +6,7 @@ use mks_tests_sim::mutation::Mutation;
 use mks_tests_sim::plan::{Plan, Reduction, Scenario};
 use mks_tests_sim::report::{Report, Violation};
 use mks_tests_sim::run::{run, shrink};
+use mks_tests_sim::sim_state::coverage::Coverage;
 use mks_tests_sim::trace::Retention;
 use mks_tests_sim::workloads::Workload;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -303,6 +304,11 @@ fn summary(total: &Report, cpu: Duration) {
         if !counts.is_empty() {
             println!("{name}: {}", counts.join(", "));
         }
+    }
+    println!("{:<14} {:>6} {:>12}  excused", "invariant", "runs", "checks");
+    for (name, Coverage { runs, checks, excuses }) in &total.coverage {
+        let excused: Vec<_> = excuses.iter().map(|(excuse, count)| format!("{count} {}", excuse.name())).collect();
+        println!("{}", format!("{name:<14} {runs:>6} {checks:>12}  {}", excused.join(", ")).trim_end());
     }
 }
 

@@ -99,6 +99,8 @@ mutations! {
     ApplyAgain, "apply-again";
     /// Injected bug: replicas do not record which CRDT operations they stored, so they cannot recognize a retry.
     NoReceipts, "no-receipts";
+    /// Injected bug: owners store no receipt for a causal put, so its retry leaves a second sibling.
+    NoPutReceipts, "no-put-receipts";
     /// Injected bug: a read of a CRDT uses only the first sibling instead of merging all siblings.
     ViewUnjoined, "view-unjoined";
     /// Injected bug: a resolver that merges siblings on reads receives only the first sibling.

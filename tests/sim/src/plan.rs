@@ -20,8 +20,10 @@ pub use regions::RegionsPlan;
 
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
+use crate::rng::Rng;
 use crate::workloads::Workload;
 use mks_logic::cluster::gossip::GossipSettings;
+use mks_logic::cluster::{ANSWERS_LEVEL, ATTEMPTS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, REGIONS_LEVEL, TOUCH_LEVEL};
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 
@@ -33,6 +35,8 @@ pub const DEADLINE_MS: u64 = 1_000;
 pub const START_MS: u64 = 1_800_000_000_000;
 /// The simulation uses only 16 partitions, so that even a few keys share partitions.
 pub const PARTITION_BITS: u8 = 4;
+/// The feature levels of the earlier releases.
+const RELEASED_LEVELS: [u32; 4] = [0, 2, 6, 7];
 
 /// Limits that shrink a failing simulation run: fewer nodes, requests or faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -117,6 +121,8 @@ pub struct Plan {
     pub think_us: u64,
     /// The maximum duration of the phase in which clients send requests and faults are injected.
     pub load_us: u64,
+    /// How much of that phase passes before the first request and the first fault.
+    pub idle_start_us: u64,
     /// The maximum network delay of most messages. A few take up to five times as long.
     pub delay_us: u64,
     /// The maximum delay with which the epoch log commits or delivers an entry.
@@ -146,6 +152,21 @@ impl Plan {
     /// Whether the workload's keyspace has a data type.
     pub(crate) fn is_typed(&self) -> bool {
         self.paxos.map_or(self.workload.is_typed(), |paxos| paxos.typed)
+    }
+
+    /// The feature level of the release with which the machines start.
+    pub(crate) fn first_level(&self) -> u32 {
+        let needed = match self.paxos {
+            _ if !self.faults.has(Fault::Releases) => return LEVEL,
+            _ if self.regions.is_some() => REGIONS_LEVEL,
+            Some(paxos) if paxos.typed || self.touches => ANSWERS_LEVEL.max(TOUCH_LEVEL),
+            // Earlier releases apply a delayed first attempt again once the key has forgotten its retry.
+            Some(_) if self.limits.trail_writes_max < Limits::default().trail_writes_max => ATTEMPTS_LEVEL,
+            Some(_) => LINEARIZABLE_LEVEL,
+            None => 0,
+        };
+        let fit: Vec<u32> = RELEASED_LEVELS.into_iter().filter(|level| *level >= needed).collect();
+        Rng::new(self.seed, part::RELEASES + (1 << 32)).pick(&fit)
     }
 
     /// Whether partitions move in this run, because the members or the replication factor change.
@@ -181,6 +202,10 @@ impl Plan {
         self.faults.has(Fault::PowerCut) || self.faults.has(Fault::Blackout)
     }
 
+    pub(crate) fn has_jumping_clocks(&self) -> bool {
+        self.faults.has(Fault::Jump) || self.faults.has(Fault::SetBack)
+    }
+
     /// Whether disks may lose durable data in this run.
     pub(crate) fn corrupts_disks(&self) -> bool {
         self.faults.has(Fault::BitFlip) || self.faults.has(Fault::Damage)
@@ -196,16 +221,11 @@ impl Plan {
         if !self.faults.has(Fault::Members) && self.regions.is_none() {
             self.spares = 0;
         }
-        if !self.workload.is_typed() && !self.workload.is_merged() && self.rule.is_none() {
+        if !self.is_typed() && !self.workload.is_merged() && self.rule.is_none() {
             self.faults = self.faults.without(FaultSet::default().with(Fault::Quarantine));
         }
         if self.loses_power() {
             self.durability = Durability::Sync;
-        }
-        if self.workload.is_causal() {
-            // In a causal keyspace, a retry whose request id was forgotten creates a second sibling. So undo any lower
-            // limit on the remembered ids.
-            self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self
     }

@@ -1,6 +1,7 @@
 //! What a run reports: its statistics, and the violation that ended it.
 
 use crate::fault::Fault;
+use crate::sim_state::coverage::Coverage;
 use std::collections::BTreeMap;
 
 /// A violation of an invariant.
@@ -31,6 +32,8 @@ pub struct Report {
     pub checked: u64,
     /// The number of injected faults, by class.
     pub faults: BTreeMap<Fault, u64>,
+    /// What each invariant has checked and excused.
+    pub coverage: BTreeMap<&'static str, Coverage>,
     /// What backups and restores did, and how much of it the invariant `backups` has checked.
     pub backups: BTreeMap<&'static str, u64>,
     /// How many Paxos offers have reached owners, and what became of them.
@@ -50,6 +53,9 @@ impl Report {
         self.checked += other.checked;
         for (fault, more) in &other.faults {
             *self.faults.entry(*fault).or_default() += more;
+        }
+        for (invariant, more) in &other.coverage {
+            self.coverage.entry(invariant).or_default().add(more);
         }
         for (what, more) in &other.offers {
             *self.offers.entry(what).or_default() += more;

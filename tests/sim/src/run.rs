@@ -45,6 +45,7 @@ pub fn run(plan: &Plan, keep: Retention) -> Outcome {
     world.end();
     world.restore_backup();
     world.report.runs = 1;
+    world.report.coverage.values_mut().for_each(|coverage| coverage.runs = u64::from(coverage.checks > 0));
     world.report.simulated_us = world.sim.now_us - world.sim.skipped_us;
     world.report.checked = (world.sim.history.events.len() + world.sim.history.registers.len()) as u64;
     Outcome {
@@ -100,6 +101,7 @@ fn liveness(world: &mut World) {
     world.check_recovered();
     let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.converge(&nodes);
+    world.sim.bind_sloppy_writes();
     world.sim.phase = Phase::Liveness;
     let keys = world.sim.keys.clone();
     let workload = world.sim.plan.workload;
@@ -116,8 +118,6 @@ fn liveness(world: &mut World) {
             if world.violation.is_some() {
                 return;
             }
-            // Before the next request, give background repair time to finish. Some runs have very short disk queues,
-            // which repair can fill.
             world.advance(20 * MS);
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
             world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));

@@ -1,7 +1,9 @@
 //! The state of a run that invariants can inspect.
 
 pub mod expiry;
+pub mod coverage;
 mod regions;
+mod writes;
 
 use crate::fault::{IllNode, Illness};
 use crate::history::History;
@@ -11,13 +13,12 @@ use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
 use crate::plan::{PARTITION_BITS, Plan};
 use crate::rng::Rng;
+use coverage::Tally;
 use expiry::ClockErrors;
 use mks_logic::cluster::{MemberState, State};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId, RegionId};
-use mks_logic::model::limits::Limits;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
-use mks_logic::protocol::error::OpError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -80,6 +81,7 @@ pub struct SimState {
     /// The start time of the run's final check, or `u64::MAX` before it starts. The check reads every key through every
     /// node.
     pub final_reads_us: u64,
+    pub tally: Tally,
 }
 
 impl SimState {
@@ -126,10 +128,9 @@ impl SimState {
         self.purged.get(&key).is_some_and(|purged| written <= *purged)
     }
 
-    /// Whether `error` may come from a validator that has found a very short disk queue full.
-    pub(crate) fn is_validator_busy(&self, error: &OpError) -> bool {
-        let is_short = self.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
-        is_short && !self.log.state.validators.is_empty() && matches!(error, OpError::Busy { .. })
+    /// Whether every machine knows that the cluster has reached the feature level `level`.
+    pub(crate) fn is_everywhere(&self, level: u32) -> bool {
+        self.present().all(|machine| machine.state.level >= level)
     }
 
     /// The machines that are in service, including crashed machines that will restart.

@@ -22,6 +22,7 @@ use crate::plan::{DEADLINE_MS, MS};
 use crate::report::{Report, Violation};
 use crate::rng::Rng;
 use crate::sim_state::SimState;
+use crate::sim_state::coverage::Coverage;
 use crate::trace::Trace;
 use backups::BackupClient;
 use event::{Event, ProcessEvent, ScheduledEvent};
@@ -36,7 +37,7 @@ use requests::watchers::Watcher;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// How often anti-entropy may run until the owners are equal. A node with a very short disk queue refuses many repairs.
+/// How often anti-entropy may run until the owners are equal. A node with very small tables refuses many repairs.
 const REPAIRS_MAX: usize = 4;
 
 /// One simulation run: the cluster, its clients, the event queue and the invariants.
@@ -62,7 +63,7 @@ pub struct World {
     pub(crate) node_rng: Rng,
     pub(crate) heap: BinaryHeap<ScheduledEvent>,
     scheduled: u64,
-    invariants: Vec<Box<dyn Invariant>>,
+    invariants: Vec<(Box<dyn Invariant>, Coverage)>,
     effects: Vec<Effect>,
 }
 
@@ -144,10 +145,12 @@ impl World {
     /// Checks the invariants at the end of the run.
     pub fn end(&mut self) {
         self.sim.waiting = self.clients.waiting() + self.registers.waiting();
-        if self.violation.is_some() {
-            return;
+        if self.violation.is_none() {
+            self.check(|invariant, sim| invariant.ended(sim));
         }
-        self.check(|invariant, sim| invariant.ended(sim));
+        for (invariant, coverage) in &mut self.invariants {
+            self.report.coverage.entry(invariant.name()).or_default().add(&std::mem::take(coverage));
+        }
     }
 
     pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
@@ -156,10 +159,18 @@ impl World {
 
     pub(crate) fn check(&mut self, hook: impl Fn(&mut dyn Invariant, &SimState) -> Verdict) {
         for i in 0..self.invariants.len() {
-            if let Err(text) = hook(self.invariants[i].as_mut(), &self.sim) {
-                self.violate(self.invariants[i].name(), text);
+            let (invariant, coverage) = &mut self.invariants[i];
+            let verdict = hook(invariant.as_mut(), &self.sim);
+            self.sim.tally.move_to(coverage);
+            if let Err(text) = verdict {
+                self.violate(self.invariants[i].0.name(), text);
             }
         }
+    }
+
+    /// Counts the checks and excuses so far for `invariant`, which has run outside of its hooks.
+    pub(crate) fn count_for(&mut self, invariant: &'static str) {
+        self.sim.tally.move_to(self.report.coverage.entry(invariant).or_default());
     }
 
     pub(crate) fn violate(&mut self, invariant: &'static str, text: String) {

@@ -155,7 +155,15 @@ impl AdminService {
             signer_and_message(request);
         let id = restore_id(&id)?;
         let (state, keyspace) = self.closed_keyspace(&name, id).await?;
-        let load = restore::RestoreBatch { state, keyspace, records, undo: None, repeats_after_ms, lists_refusals };
+        let load = restore::RestoreBatch {
+            state,
+            keyspace,
+            records,
+            undo: None,
+            repeats_after_ms,
+            call_id: None,
+            lists_refusals,
+        };
         let counts = restore::count_outcomes(restore::load(&self.handle, load).await?);
         if let Some(done) = done {
             self.propose(self.backup_entry(BackupChange::Restored { keyspace, id, done }, sign)?).await?;
@@ -164,7 +172,8 @@ impl AdminService {
     }
 
     async fn undo(&self, request: v1::RestoreKeysRequest) -> Result<v1::RestoreKeysResponse, Fault> {
-        let v1::RestoreKeysRequest { keyspace: name, records, only_missing, plan, repeats_after_ms } = request;
+        let v1::RestoreKeysRequest { keyspace: name, records, only_missing, plan, repeats_after_ms, call_id } = request;
+        let call_id = (!call_id.is_empty()).then(|| restore_id(&call_id)).transpose()?;
         let state = self.committed_state();
         let (keyspace, _) = state.keyspace(&name).ok_or_else(|| Refusal::KeyspaceUnknown(name.clone()))?;
         if let Some(closed) = OpError::if_restoring(&state, keyspace) {
@@ -176,7 +185,8 @@ impl AdminService {
             ));
         }
         let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
-        let load = restore::RestoreBatch { state, keyspace, records, undo, repeats_after_ms, lists_refusals: true };
+        let load =
+            restore::RestoreBatch { state, keyspace, records, undo, repeats_after_ms, call_id, lists_refusals: true };
         // The keys are finished even if the caller leaves. Otherwise one could keep only some of its siblings.
         let handle = self.handle.clone();
         let loaded = tokio::spawn(async move { restore::load(&handle, load).await }).await;

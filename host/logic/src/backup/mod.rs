@@ -5,6 +5,7 @@
 mod runs;
 mod patch;
 mod writes;
+mod dots;
 mod restore;
 
 pub use crate::index::digest::record_digest;

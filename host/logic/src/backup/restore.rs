@@ -3,8 +3,10 @@
 //! A stored record can't be copied into a cluster. Its dots may belong to other writes there, its epoch is closed, and
 //! a tombstone could hide it. New writes have none of these problems, and reach watchers like any write.
 
+use super::dots::SiblingDots;
 use super::writes::{RestoreWrites, VisibleValue, Write};
-use crate::cluster::{KeyspaceKind, RestoreMode, State, UNDO_LEVEL};
+use crate::cluster::{KeyspaceKind, RESTORED_DOTS_LEVEL, RestoreMode, State, UNDO_LEVEL};
+use crate::coordinator::retry::{RequestId, fingerprint, item_id};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
@@ -34,7 +36,7 @@ pub enum Restored {
     /// The values were written, but the keyspace's resolver preferred or merged in another version.
     Overruled,
     /// An undo has left the key alone, because it has only the first of its siblings. Either a client has chosen that
-    /// value, or an earlier undo was interrupted.
+    /// value, or an earlier undo was interrupted. From [`RESTORED_DOTS_LEVEL`] on, the dot tells which.
     Partial,
 }
 
@@ -64,6 +66,8 @@ pub struct Attempt {
     pub wall_ms: u64,
     /// Set if earlier attempts since this Unix time may have written a part of a key, or reached too few owners.
     pub repeats_since_ms: Option<u64>,
+    /// A UUIDv7 that all attempts of an undo share.
+    pub id: RequestId,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,6 +86,8 @@ struct CurrentValues {
     values: Vec<VisibleValue>,
     /// Empty for a data type.
     versions: Vec<Version>,
+    /// Whether a restore has written some of the siblings, but not all.
+    is_interrupted: bool,
 }
 
 /// The restore of one key. Repeating it from the start gives the same result, so an interrupted restore can go on.
@@ -101,6 +107,8 @@ pub struct KeyRestore {
     reads_back: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
+    /// Set if the values become siblings, and the cluster lets a restore choose their dots.
+    dots: Option<SiblingDots>,
     stage: RestoreStage,
     /// The outcome if the writes take effect.
     outcome: Restored,
@@ -154,6 +162,8 @@ impl KeyRestore {
             backdated_after: is_backdated.then(|| state.closed().clock),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             context: None,
+            dots: (writes.has_siblings() && state.level >= RESTORED_DOTS_LEVEL)
+                .then(|| SiblingDots::new(record, closed.map_or(attempt.id, |restore| restore.epoch.0.into()))),
             stage: if reads_first { RestoreStage::Read } else { RestoreStage::Write(0) },
             outcome: if writes.has_value() { Restored::Written } else { Restored::Absent },
             writes,
@@ -172,7 +182,8 @@ impl KeyRestore {
         self.writes.has_siblings() || self.attempt.undo.is_some()
     }
 
-    /// The next request. After a failure, the caller sends it again with the same request id.
+    /// The next request. If it has no request id, the caller may have to add one. After a failure, the caller sends it
+    /// again as a retry.
     #[must_use]
     pub fn request(&self) -> Request {
         let key = self.key.clone();
@@ -183,7 +194,7 @@ impl KeyRestore {
             let read = if self.writes.is_typed { Operation::View { key, query } } else { Operation::Get { key } };
             return Request { quorum: self.read_quorum, ..request(read) };
         };
-        let Write { value, expires_ms } = self.writes.all[index].clone();
+        let Write { value, expires_ms, number } = self.writes.all[index].clone();
         let expires_ms = value.is_some().then_some(expires_ms);
         let operation = match value {
             Some(state) if self.writes.is_typed => Operation::PutState { key, state },
@@ -193,7 +204,13 @@ impl KeyRestore {
         let context = self.context.clone();
         let condition = self.condition;
         let backdated_after = self.backdated_after;
-        Request { expires_ms, context, condition, backdated_after, ..request(operation) }
+        let request = Request { expires_ms, context, condition, backdated_after, ..request(operation) };
+        if self.writes.kind == KeyspaceKind::DataType && self.attempt.undo.is_some() {
+            // A second replacement, or one that is still on its way, would remove the operations after the first.
+            let request_id = Some(item_id(self.attempt.id, fingerprint(&self.key, None)));
+            return Request { request_id, retried: self.attempt.repeats_since_ms.is_some(), ..request };
+        }
+        Request { request_id: self.dots.map(|dots| dots.request_id(number)), ..request }
     }
 
     /// Takes the answer to [`Self::request`].
@@ -211,7 +228,7 @@ impl KeyRestore {
                     && self.mode == RestoreMode::Over
                     && !present.values.is_empty()
                 {
-                    self.writes.all.insert(0, Write { value: None, expires_ms: 0 });
+                    self.writes.all.insert(0, Write { value: None, expires_ms: 0, number: 0 });
                 }
                 RestoreStage::Write(0)
             }
@@ -247,14 +264,27 @@ impl KeyRestore {
             Answer::Found { versions, context, latest } => {
                 self.context = context;
                 self.backdated_after = self.backdated_after.map(|after| after.max(latest));
-                CurrentValues { values: versions.iter().map(VisibleValue::of).collect(), versions }
+                let is_interrupted = self.adapt_dots(&versions);
+                CurrentValues { values: versions.iter().map(VisibleValue::of).collect(), versions, is_interrupted }
             }
             Answer::Viewed { answer } => {
                 let shown = |answer: Bytes| VisibleValue { digest: value_digest(Some(&answer)), expires_ms: 0 };
-                CurrentValues { values: answer.map(shown).into_iter().collect(), versions: Vec::new() }
+                CurrentValues { values: answer.map(shown).into_iter().collect(), ..CurrentValues::default() }
             }
             _ => CurrentValues::default(),
         }
+    }
+
+    /// Chooses the dots for a key that has the versions `present`. Returns whether they continue an interrupted restore.
+    fn adapt_dots(&mut self, present: &[Version]) -> bool {
+        let (Some(dots), Some(context)) = (&mut self.dots, &mut self.context) else { return false };
+        let numbers: Vec<u64> = self.writes.all.iter().map(|write| write.number).collect();
+        let is_interrupted;
+        (*dots, is_interrupted) = dots.adapted(&numbers, present, context);
+        // The other siblings are those of clients, and may have come after the interruption.
+        let keeps_others = is_interrupted && self.mode == RestoreMode::Missing;
+        *context = if keeps_others { Context::default() } else { dots.spare(context) };
+        is_interrupted
     }
 
     /// Sets the outcome for a key that has the values `present`. Returns whether to write.
@@ -269,12 +299,12 @@ impl KeyRestore {
         let is_joined = self.writes.kind == KeyspaceKind::DataType;
         // Equal views of a data type may hide other states, and other expiry times.
         let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
-        let is_begun = is_undo && self.writes.may_be_begun(&present.values);
+        let is_begun = is_undo && self.dots.is_none() && self.writes.may_be_begun(&present.values);
         self.outcome = match self.mode {
             _ if is_undo && trusts_reads && self.writes.would_leave(&present.values) => Restored::Unchanged,
             RestoreMode::Over if is_undo => Restored::Replaced,
             RestoreMode::Over => Restored::Written,
-            RestoreMode::Missing if is_own && !is_joined => Restored::Written,
+            RestoreMode::Missing if is_own && !is_joined || present.is_interrupted => Restored::Written,
             RestoreMode::Missing if is_begun && present.values.len() > 1 => Restored::Written,
             RestoreMode::Missing if is_begun => Restored::Partial,
             RestoreMode::Missing => Restored::Kept,

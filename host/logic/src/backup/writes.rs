@@ -16,6 +16,8 @@ pub(super) struct Write {
     pub(super) value: Option<Bytes>,
     /// In Unix milliseconds. Zero: never.
     pub(super) expires_ms: u64,
+    /// Its place among all versions of the record, from 1 on. So it does not change when another one expires.
+    pub(super) number: u64,
 }
 
 /// What a read shows of a value.
@@ -66,12 +68,13 @@ impl RestoreWrites {
         }
         // Another resolver may prefer a delete to later writes. It also needs the deletes of an open conflict.
         let keeps_deletes = matches!(kind, KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver);
-        versions.retain(|version| keeps_deletes || !version.is_absent(wall_ms));
-        let write = |version: &&Version| Write {
+        let write = |(version, number): (&&Version, u64)| Write {
             value: version.value.clone().filter(|_| !version.is_absent(wall_ms)),
             expires_ms: version.expires_ms,
+            number,
         };
-        let all: Vec<Write> = versions.iter().map(write).collect();
+        let mut all: Vec<Write> = versions.iter().zip(1..).map(write).collect();
+        all.retain(|write| keeps_deletes || write.value.is_some());
         let values = all.iter().filter_map(|write| write.value.clone()).collect();
         let shown = versions.into_iter().filter(|version| !version.is_absent(wall_ms)).map(VisibleValue::of).collect();
         Ok(Self { kind, is_typed, all, values, shown })
@@ -132,5 +135,5 @@ fn joined_state(
     }
     let join = || states.trimmed(types, plugin).and_then(|states| types.join(plugin, &states));
     let joined = states.single().cloned().map_or_else(join, Ok).map_err(|error| OpError::Type { error })?;
-    Ok(Some(Write { value: Some(joined), expires_ms: lineage::expires_ms(living.iter()) }))
+    Ok(Some(Write { value: Some(joined), expires_ms: lineage::expires_ms(living.iter()), number: 1 }))
 }

@@ -14,7 +14,7 @@ use alloc::format;
 ///
 /// - 0: the first release.
 /// - 1: the stored cluster state begins with its level; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
-///   [`QUERIES_LEVEL`].
+///   [`QUERIES_LEVEL`]; [`RECEIPTS_LEVEL`].
 /// - 2: [`ACCESS_LEVEL`].
 /// - 3: [`HELD_NAMES_LEVEL`].
 /// - 4: [`PURGE_LEVEL`].
@@ -24,8 +24,18 @@ use alloc::format;
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
-/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`].
+/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
+///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, the puts and deletes of causal keyspaces leave receipts.
+pub const PUT_RECEIPTS_LEVEL: u32 = 8;
+
+/// From this feature level on, a restore chooses the dots of the siblings that it writes.
+pub const RESTORED_DOTS_LEVEL: u32 = 8;
+
+/// From this feature level on, a partition returns to its old owners if a new one dies before the move ends.
+pub const REVERT_LEVEL: u32 = 8;
 
 /// From this feature level on, a member may rebuild a damaged store.
 pub const REBUILD_LEVEL: u32 = 8;
@@ -118,6 +128,9 @@ pub const ACCESS_LEVEL: u32 = 2;
 /// From this feature level on, a starting node may take over another member's network address, if that member no longer
 /// answers there.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
+
+/// From this feature level on, all owners answer whether they have the receipt of an operation on a data type.
+pub const RECEIPTS_LEVEL: u32 = 1;
 
 /// From this feature level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;

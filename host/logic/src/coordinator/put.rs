@@ -78,9 +78,10 @@ pub struct WriteOp {
     /// The CRDT operation that the coordinator must still apply to its local record. Until then, the field `version` is
     /// a placeholder without a payload.
     pub apply: Option<Apply>,
-    /// Keeps a retried CRDT operation from being applied twice: the operation's id and this attempt's timestamp (zero
-    /// for the first attempt).
+    /// Keeps a causal write from being applied twice: its id, and the claim of this attempt (zero for the first).
     pub receipt: Option<(ReceiptId, Hlc)>,
+    /// Set if `version` is from an earlier attempt, whose epoch owners no longer accept: the epoch of this attempt.
+    pub repeated_in: Option<Epoch>,
     /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
     pub is_operation: bool,
     /// Whether the write is from a restore. The limits on siblings don't apply to it.
@@ -177,6 +178,7 @@ impl WriteOp {
             superseded,
             apply: None,
             receipt: None,
+            repeated_in: None,
             owners: Nodes::new(),
             durability,
             policy,

@@ -1,9 +1,10 @@
-//! Deduplicates retried writes by request id, so that a retry gets the original reply and is not applied again.
+//! Request ids, and what a node remembers of the attempts of recent writes.
 
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
 use crate::model::version::Version;
 use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::WriteEffect;
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
@@ -18,8 +19,8 @@ pub type RequestId = u128;
 /// Derives the request id of a batch item. It is a hash, so it does not collide with a client's sequential ids. If the
 /// batch's id is a UUIDv7, the item's id is one too, with the same creation time.
 #[must_use]
-pub fn item_id(batch: RequestId, item: u32) -> RequestId {
-    let hash = xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1);
+pub fn item_id(batch: RequestId, item: u64) -> RequestId {
+    let hash = xxh3_128_with_seed(&batch.to_le_bytes(), item.wrapping_add(1));
     made_ms(batch).map_or(hash, |made_ms| uuid_v7(made_ms, hash))
 }
 
@@ -71,12 +72,27 @@ impl WriteIdentity {
     }
 }
 
+/// The owner to which a node has forwarded a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Delegate {
+    pub owner: NodeId,
+    /// Set if the write leaves no receipt, and would double anywhere else: only this process may get its retries.
+    pub pinned: Option<Incarnation>,
+}
+
+/// The latest attempt of a write on this node.
 #[derive(Clone, Debug)]
-enum RememberedOutcome {
-    InProgress,
+pub enum LastAttempt {
+    /// This node coordinates it. `is_first` if no earlier attempt may have written.
+    Running {
+        is_first: bool,
+    },
     Done(Reply),
-    /// The write ended without a quorum. Some owners may have stored the version.
+    /// It has ended without a quorum. Some owners may have stored the version.
     Unknown(WriteIdentity),
+    SentTo(Delegate),
+    /// No attempt has written anything.
+    Refused,
 }
 
 /// The result of looking up a write's request id, which determines how the coordinator proceeds.
@@ -94,11 +110,12 @@ pub enum Seen {
     Different,
 }
 
-/// A bounded cache of the outcomes of recent writes, by request id. The oldest ids are evicted first.
+/// The attempts of recent writes, by request id. The oldest ids are evicted first.
 #[derive(Debug)]
-pub struct RetryCache {
+pub struct Attempts {
     max: usize,
-    known: BTreeMap<RequestId, (u64, RememberedOutcome)>,
+    /// Each has the fingerprint of its write, if this node has coordinated it.
+    known: BTreeMap<RequestId, (Option<u64>, LastAttempt)>,
     order: VecDeque<RequestId>,
 }
 
@@ -116,138 +133,102 @@ pub fn touch_fingerprint(key: &Key) -> u64 {
     !fingerprint(key, None)
 }
 
-impl RetryCache {
-    /// Creates a cache for up to `max` request ids. A `max` of zero is treated as one.
+impl Attempts {
+    /// Creates a table for up to `max` request ids. A `max` of zero is treated as one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// Looks up a write. If the write must be applied, marks its id as in progress.
-    pub fn begin(&mut self, request: RequestId, fingerprint: u64) -> Seen {
-        match self.known.get_mut(&request) {
-            Some((known, _)) if *known != fingerprint => Seen::Different,
-            Some((_, RememberedOutcome::InProgress)) => Seen::InProgress,
-            Some((_, RememberedOutcome::Done(reply))) => Seen::Done(reply.clone()),
-            Some((_, outcome @ RememberedOutcome::Unknown(_))) => {
-                match core::mem::replace(outcome, RememberedOutcome::InProgress) {
-                    RememberedOutcome::Unknown(identity) => Seen::Again(identity),
-                    RememberedOutcome::InProgress | RememberedOutcome::Done(_) => Seen::New,
-                }
-            }
-            None => {
-                while self.order.len() >= self.max {
-                    if let Some(oldest) = self.order.pop_front() {
-                        self.known.remove(&oldest);
-                    }
-                }
-                self.order.push_back(request);
-                self.known.insert(request, (fingerprint, RememberedOutcome::InProgress));
-                Seen::New
-            }
-        }
+    /// The latest attempt of a write. An unknown id counts as [`LastAttempt::Refused`].
+    #[must_use]
+    pub fn last(&self, request: Option<RequestId>) -> &LastAttempt {
+        request.and_then(|id| self.known.get(&id)).map_or(&LastAttempt::Refused, |(_, attempt)| attempt)
     }
 
-    /// Marks a retried CRDT operation as in progress, regardless of the cached outcome of earlier attempts. Call this
-    /// only after asking the owners whether they already applied the operation: see `node::requests::dedup`.
-    pub fn resume(&mut self, request: RequestId, fingerprint: u64) -> Seen {
-        match self.known.get_mut(&request) {
-            Some((known, _)) if *known != fingerprint => Seen::Different,
-            Some((_, outcome)) => {
-                *outcome = RememberedOutcome::InProgress;
-                Seen::New
+    fn entry(&mut self, request: RequestId) -> &mut (Option<u64>, LastAttempt) {
+        if !self.known.contains_key(&request) {
+            if self.order.len() >= self.max
+                && let Some(oldest) = self.order.pop_front()
+            {
+                self.known.remove(&oldest);
             }
-            None => self.begin(request, fingerprint),
+            self.order.push_back(request);
         }
+        self.known.entry(request).or_insert((None, LastAttempt::Refused))
+    }
+
+    /// Looks up a write, and marks it as running if it must be applied. If the owners have `fenced` off its earlier
+    /// attempts, it also begins beside one that still runs.
+    pub fn begin(&mut self, request: RequestId, fingerprint: u64, fenced: bool) -> Seen {
+        let (known, attempt) = self.entry(request);
+        let seen = match attempt {
+            _ if *known.get_or_insert(fingerprint) != fingerprint => return Seen::Different,
+            LastAttempt::Done(reply) => return Seen::Done(reply.clone()),
+            LastAttempt::Running { .. } if !fenced => return Seen::InProgress,
+            LastAttempt::Unknown(identity) => Seen::Again(*identity),
+            LastAttempt::Running { .. } | LastAttempt::SentTo(_) | LastAttempt::Refused => Seen::New,
+        };
+        *attempt = LastAttempt::Running { is_first: matches!(attempt, LastAttempt::Refused) };
+        seen
     }
 
     /// The reply of this write, if an earlier attempt has succeeded.
     #[must_use]
     pub fn reply_of(&self, request: RequestId, fingerprint: u64) -> Option<Reply> {
         match self.known.get(&request)? {
-            (known, RememberedOutcome::Done(reply)) if *known == fingerprint => Some(reply.clone()),
+            (known, LastAttempt::Done(reply)) if *known == Some(fingerprint) => Some(reply.clone()),
             _ => None,
         }
-    }
-
-    /// Whether the cache proves that the CRDT operation `request` was applied. Either a successful reply or an
-    /// allocated dot is proof.
-    #[must_use]
-    pub fn can_answer(&self, request: RequestId) -> bool {
-        match self.known.get(&request) {
-            Some((_, RememberedOutcome::Done(_))) => true,
-            Some((_, RememberedOutcome::Unknown(identity))) => identity.dot.counter != 0,
-            Some((_, RememberedOutcome::InProgress)) | None => false,
-        }
-    }
-
-    #[must_use]
-    pub fn contains(&self, request: RequestId) -> bool {
-        self.known.contains_key(&request)
     }
 
     /// Records the outcome of a write. After a success, a retry gets the same reply. After an error, a retry reuses the
     /// write's dot and timestamp, which are in `identity`.
     pub fn end(&mut self, request: RequestId, identity: WriteIdentity, reply: &Reply) {
-        let Some((_, outcome)) = self.known.get_mut(&request) else { return };
-        *outcome = match reply.clone() {
+        let Some((_, attempt)) = self.known.get_mut(&request) else { return };
+        let is_unwritten = matches!(attempt, LastAttempt::Running { is_first: true }) && identity.dot.counter == 0;
+        *attempt = match reply.clone() {
             // The retry replicates the state again, and computes a new answer.
             Ok(Answer::Applied { answer: Some(answer), .. }) if answer.len() > REPLY_BYTES_MAX => {
-                RememberedOutcome::Unknown(identity)
+                LastAttempt::Unknown(identity)
             }
             Ok(Answer::Applied { written, revision, acks, hints, reply, answer }) => {
                 let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
-                RememberedOutcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply, answer }))
+                LastAttempt::Done(Ok(Answer::Applied { written, revision, acks, hints, reply, answer }))
             }
-            reply @ Ok(_) => RememberedOutcome::Done(reply),
-            Err(_) => RememberedOutcome::Unknown(identity),
+            reply @ Ok(_) => LastAttempt::Done(reply),
+            Err(error) if is_unwritten && error.effect() != WriteEffect::Unknown => LastAttempt::Refused,
+            Err(_) => LastAttempt::Unknown(identity),
         };
     }
+
+    pub fn forwarded(&mut self, request: RequestId, to: Delegate) {
+        self.entry(request).1 = LastAttempt::SentTo(to);
+    }
+
+    /// Records that the only owner that has got a write has refused it.
+    pub fn refused(&mut self, request: RequestId) {
+        if let Some((_, attempt @ LastAttempt::SentTo(_))) = self.known.get_mut(&request) {
+            *attempt = LastAttempt::Refused;
+        }
+    }
 }
 
-/// Remembers the owner (and its incarnation) to which each CRDT operation was forwarded. A retry must go to the same
-/// owner, or the operation could be applied twice. The oldest entries are evicted first.
-#[derive(Debug)]
-pub struct ForwardedOps {
-    max: usize,
-    known: BTreeMap<RequestId, (NodeId, Incarnation)>,
-    order: VecDeque<RequestId>,
-}
-
-impl ForwardedOps {
-    /// Creates a table that remembers up to `max` forwarded operations. A `max` of zero is treated as one.
+impl LastAttempt {
+    /// Whether this node has coordinated an attempt that may have written.
     #[must_use]
-    pub fn new(max: usize) -> Self {
-        Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
+    pub const fn was_coordinated(&self) -> bool {
+        matches!(self, Self::Running { .. } | Self::Done(_) | Self::Unknown(_))
     }
 
-    /// The owner to which the request was forwarded, and that owner's boot number (incarnation) at the time.
     #[must_use]
-    pub fn owner_of(&self, request: RequestId) -> Option<(NodeId, Incarnation)> {
-        self.known.get(&request).copied()
+    pub const fn may_have_written(&self) -> bool {
+        !matches!(self, Self::Refused)
     }
 
-    /// Forgets a forwarded request, so that a retry may go to any owner. Call this only if no owner applied the
-    /// request.
-    pub fn forget(&mut self, request: RequestId) {
-        if self.known.remove(&request).is_some()
-            && let Some(at) = self.order.iter().rposition(|known| *known == request)
-        {
-            self.order.remove(at);
-        }
-    }
-
-    /// Records that the request was forwarded to the owner `to`. The caller must be sure that no other owner has
-    /// applied the request.
-    pub fn insert(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
-        if self.known.insert(request, to).is_none() {
-            self.order.push_back(request);
-        }
-        if self.order.len() > self.max
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.known.remove(&oldest);
-        }
+    #[must_use]
+    pub const fn delegate(&self) -> Option<Delegate> {
+        if let Self::SentTo(delegate) = self { Some(*delegate) } else { None }
     }
 }
 
@@ -265,9 +246,9 @@ mod tests {
 
     #[test]
     fn a_retry_of_a_completed_write_gets_the_cached_reply() {
-        let mut cache = RetryCache::new(10);
-        assert_eq!(cache.begin(KEY, 1), Seen::New);
-        assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
+        let mut cache = Attempts::new(10);
+        assert_eq!(cache.begin(KEY, 1, false), Seen::New);
+        assert_eq!(cache.begin(KEY, 1, false), Seen::InProgress);
         let reply = Ok(Answer::Written {
             written: Hlc(1),
             revision: None,
@@ -277,27 +258,27 @@ mod tests {
             is_overruled: false,
         });
         cache.end(KEY, identity(1), &reply);
-        assert_eq!(cache.begin(KEY, 1), Seen::Done(reply));
-        assert_eq!(cache.begin(KEY, 2), Seen::Different);
+        assert_eq!(cache.begin(KEY, 1, false), Seen::Done(reply));
+        assert_eq!(cache.begin(KEY, 2, false), Seen::Different);
     }
 
     #[test]
     fn long_replies_are_not_cached() {
-        let mut cache = RetryCache::new(10);
+        let mut cache = Attempts::new(10);
         let applied =
             |reply| Ok(Answer::Applied { written: Hlc(1), revision: None, acks: 2, hints: 0, reply, answer: None });
         for (id, bytes, kept) in [(1, REPLY_BYTES_MAX, true), (2, REPLY_BYTES_MAX + 1, false)] {
             let output = Some(Bytes::from(alloc::vec![7; bytes]));
-            cache.begin(id, 1);
+            cache.begin(id, 1, false);
             cache.end(id, identity(1), &applied(output.clone()));
-            assert_eq!(cache.begin(id, 1), Seen::Done(applied(output.filter(|_| kept))));
+            assert_eq!(cache.begin(id, 1, false), Seen::Done(applied(output.filter(|_| kept))));
         }
     }
 
     #[test]
     fn a_retry_after_an_unknown_outcome_reuses_the_identity() {
-        let mut cache = RetryCache::new(10);
-        cache.begin(KEY, 1);
+        let mut cache = Attempts::new(10);
+        cache.begin(KEY, 1, false);
         cache.end(
             KEY,
             identity(5),
@@ -310,32 +291,31 @@ mod tests {
                 missed: MissedQuorum::Owners,
             }),
         );
-        assert_eq!(cache.begin(KEY, 1), Seen::Again(identity(5)));
-        assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
+        assert_eq!(cache.begin(KEY, 1, false), Seen::Again(identity(5)));
+        assert_eq!(cache.begin(KEY, 1, false), Seen::InProgress);
     }
 
     #[test]
     fn the_oldest_ids_are_evicted_first() {
-        let mut cache = RetryCache::new(2);
+        let mut cache = Attempts::new(2);
         for id in 0..3 {
-            cache.begin(id, 1);
+            cache.begin(id, 1, false);
         }
         assert_eq!(cache.known.len(), 2);
-        assert_eq!(cache.begin(2, 1), Seen::InProgress);
-        assert_eq!(cache.begin(0, 1), Seen::New);
+        assert_eq!(cache.begin(2, 1, false), Seen::InProgress);
+        assert_eq!(cache.begin(0, 1, false), Seen::New);
     }
 
     #[test]
-    fn the_latest_owner_of_a_forwarded_operation_is_kept_until_eviction() {
-        let (mut forwarded, to) = (ForwardedOps::new(2), |node| (NodeId(node), Incarnation(1)));
-        forwarded.insert(1, to(1));
-        forwarded.insert(1, to(2));
-        forwarded.insert(2, to(3));
-        assert_eq!(
-            (forwarded.owner_of(1), forwarded.owner_of(2), forwarded.owner_of(3)),
-            (Some(to(2)), Some(to(3)), None)
-        );
-        forwarded.insert(3, to(1));
-        assert_eq!((forwarded.owner_of(1), forwarded.owner_of(3)), (None, Some(to(1))));
+    fn a_refusal_denies_no_earlier_attempt() {
+        let (mut attempts, refusal) = (Attempts::new(10), Err(OpError::NoOwner));
+        attempts.begin(KEY, 1, false);
+        attempts.end(KEY, identity(0), &refusal);
+        assert!(!attempts.last(Some(KEY)).may_have_written());
+        attempts.forwarded(KEY, Delegate { owner: NodeId(2), pinned: None });
+        assert_eq!(attempts.begin(KEY, 1, false), Seen::New);
+        attempts.end(KEY, identity(0), &refusal);
+        attempts.refused(KEY);
+        assert!(attempts.last(Some(KEY)).may_have_written());
     }
 }

@@ -1,9 +1,9 @@
-//! Deduplicates retried CRDT operations. When a replica applies an operation, it stores a proof, the *receipt*, in the
-//! same commit as the new CRDT state.
+//! Deduplicates the retries of writes in causal keyspaces. When a replica applies such a write, it stores a proof, the
+//! *receipt*, in the same commit as the new version.
 //!
 //! ```text
 //! key:   7 (the key prefix of receipts) | u64 id
-//! value: varint node, incarnation, counter (the dot) | u64 timestamp
+//! value: varint node, incarnation, counter (the dot) | u64 timestamp | for a put or a delete: varint epoch
 //! ```
 //!
 //! Receipts are keyed by [`ReceiptId`]. They share [`Table::Digests`] with the anti-entropy digests and other indexes.
@@ -21,7 +21,7 @@
 //! stored. Such a receipt is kept, and its lifetime starts again.
 
 use crate::model::context::{get_varint, put_varint};
-use crate::model::id::{Dot, Incarnation, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::trail::{CLIENT_CLOCK_ERROR_MS, RETRY_WINDOW_MS};
 use crate::port::{Change, Store, StoreError, Table};
@@ -72,14 +72,17 @@ pub struct Receipt {
     pub dot: Dot,
     /// The timestamp of the record version that the CRDT operation produced.
     pub written: Hlc,
+    /// The epoch of that version, unless it is the state of a data type.
+    pub epoch: Option<Epoch>,
 }
 
 impl Receipt {
     fn change(&self) -> Change {
-        let Self { id, dot: Dot { node, incarnation, counter }, written } = self;
+        let Self { id, dot: Dot { node, incarnation, counter }, written, epoch } = self;
         let mut value = Vec::with_capacity(24);
         [node.0, incarnation.0, *counter].into_iter().for_each(|number| put_varint(&mut value, number));
         value.put_u64(written.0);
+        epoch.iter().for_each(|epoch| put_varint(&mut value, epoch.0));
         Change::Put { table: Table::Digests, key: id.engine_key(), value: value.into() }
     }
 
@@ -93,7 +96,8 @@ impl Receipt {
         let mut number = || get_varint(&mut value).ok();
         let dot = Dot { node: NodeId(number()?), incarnation: Incarnation(number()?), counter: number()? };
         let written = Hlc(value.try_get_u64().ok()?);
-        (!value.has_remaining()).then_some(Self { id: ReceiptId(key.get_u64()), dot, written })
+        let epoch = if value.has_remaining() { Some(Epoch(get_varint(&mut value).ok()?)) } else { None };
+        (!value.has_remaining()).then_some(Self { id: ReceiptId(key.get_u64()), dot, written, epoch })
     }
 }
 
@@ -156,7 +160,7 @@ mod tests {
 
     fn receipt(id: u64, ms: u64) -> Receipt {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(2), counter: ms };
-        Receipt { id: ReceiptId(id), dot, written: Hlc::from_ms(ms) }
+        Receipt { id: ReceiptId(id), dot, written: Hlc::from_ms(ms), epoch: None }
     }
 
     fn stored(disk: &Disk) -> usize {
@@ -171,9 +175,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_receipt_round_trips(id: u64, node: u64, incarnation: u64, counter: u64, written: u64) {
+        fn a_receipt_round_trips(id: u64, node: u64, incarnation: u64, counter: u64, written: u64, epoch: Option<u64>) {
             let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
-            let receipt = Receipt { id: ReceiptId(id), dot, written: Hlc(written) };
+            let receipt = Receipt { id: ReceiptId(id), dot, written: Hlc(written), epoch: epoch.map(Epoch) };
             let Change::Put { key, value, .. } = receipt.change() else { panic!("expected a put") };
             prop_assert_eq!(Receipt::decode(&key, &value), Some(receipt));
             prop_assert_eq!(Receipt::decode(&key, &value[1..]).filter(|other| *other == receipt), None);
@@ -189,12 +193,15 @@ mod tests {
     #[test]
     fn the_stored_form_never_changes() {
         let dot = Dot { node: NodeId(300), incarnation: Incarnation(2), counter: 5 };
-        let receipt = Receipt { id: ReceiptId(0x0102_0304_0506_0708), dot, written: Hlc(0x0192_5D3A_7F00_0001) };
+        let receipt =
+            Receipt { id: ReceiptId(0x0102_0304_0506_0708), dot, written: Hlc(0x0192_5D3A_7F00_0001), epoch: None };
         let Change::Put { table, key, value } = receipt.change() else { panic!("expected a put") };
         assert_eq!(table, Table::Digests);
         assert_eq!(key[..], [7, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(value[..], [0xAC, 2, 2, 5, 0x01, 0x92, 0x5D, 0x3A, 0x7F, 0, 0, 1]);
         assert_eq!(Receipt::decode(&key, &value), Some(receipt));
+        let of_put = Receipt { epoch: Some(Epoch(130)), ..receipt };
+        assert_eq!(Receipt::decode(&key, &[&value[..], &[0x82, 1]].concat()), Some(of_put));
     }
 
     #[test]

@@ -100,6 +100,18 @@ impl Version {
     /// Marks the counter in the dot of a touched version whose epoch is not later than that of its read.
     const SAME_EPOCH_BIT: u64 = 1;
 
+    /// Marks the incarnation in the dot of a sibling that a restore has written. The lower bits identify the restore.
+    pub(crate) const RESTORED_BIT: u64 = 1 << 62;
+
+    /// The dot of a restored sibling, from a request id that holds its incarnation and its counter. No UUID has such a
+    /// low counter.
+    #[must_use]
+    pub fn restored_dot(id: u128) -> Option<Dot> {
+        let (incarnation, counter) = ((id >> 64) as u64, id as u64);
+        let is_dot = incarnation / Self::RESTORED_BIT == 1 && (1..=u64::from(u32::MAX)).contains(&counter);
+        is_dot.then_some(Dot { node: NodeId(0), incarnation: Incarnation(incarnation), counter })
+    }
+
     /// The revision of the value. `None` outside linearizable keyspaces.
     #[must_use]
     pub fn revision(&self) -> Option<Hlc> {

@@ -46,7 +46,7 @@ use crate::coordinator::batch::{BatchOp, TimedOutBatches};
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
-use crate::coordinator::retry::{ForwardedOps, RequestId, RetryCache};
+use crate::coordinator::retry::{Attempts, RequestId};
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clock, Hlc, MonoUs, Now};
@@ -104,7 +104,7 @@ pub struct NodeOptions {
 }
 
 /// The client, peer or enclosing request that gets an operation's reply.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Waiter {
     /// A client that is connected directly to this node.
     Client(Ticket),
@@ -117,6 +117,8 @@ pub(crate) enum Waiter {
     Plugin(Tag),
     /// The result, a page of changed keys, goes to the watch request with this tag.
     Watch(Tag),
+    /// The linearizable read confirms the record with this index in the page of a backup's request.
+    Pack { page: Tag, record: usize },
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
 }
@@ -158,7 +160,7 @@ pub(crate) enum OpKind {
     Plugin(PluginOp),
     /// A put or a batch that waits for the validators of its keyspaces.
     Validation(Box<requests::dispatch::validation::ValidationOp>),
-    /// A retried CRDT update. It waits for the owners to say whether they already applied an earlier attempt.
+    /// A retry in a causal keyspace. It waits for the owners to say whether they have applied an earlier attempt.
     Dedup(DedupOp),
     /// A linearizable read that tries to answer in one round trip.
     Peek(Box<requests::linearizable::Peek>),
@@ -172,8 +174,6 @@ pub(crate) enum OpKind {
         request: Request,
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
-        /// An earlier attempt may have been applied, so no error may say that nothing was done.
-        may_have_run: bool,
     },
 }
 
@@ -202,14 +202,9 @@ pub struct Node {
     ops: OpTable,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dot_counter: u64,
-    /// The request ids of recent writes and their outcomes, to deduplicate retries.
-    request_ids: RetryCache,
-    /// The owner that each recent CRDT operation was forwarded to, so that this node can recognize and route retries.
-    forwarded_ops: ForwardedOps,
-    /// The same for other writes. They have their own table, so that they don't push out the operations.
-    forwarded_puts: ForwardedOps,
+    attempts: Attempts,
     timed_out_batches: TimedOutBatches,
-    /// Keeps an operation on a data type from being applied twice when it is retried through another node.
+    /// Keeps a write in a causal keyspace from being applied twice when it is retried through another node.
     claims: Claims,
     repairs: Repairs,
     /// The log of recently changed keys, and the watch requests that wait for a change.
@@ -243,9 +238,7 @@ impl Node {
     /// coordinates writes only after it has registered with the cluster, which it does on every start.
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
-        let request_ids = RetryCache::new(options.limits.request_ids_max);
-        let forwarded_ops = ForwardedOps::new(options.limits.request_ids_max);
-        let forwarded_puts = ForwardedOps::new(options.limits.request_ids_max);
+        let attempts = Attempts::new(options.limits.request_ids_max);
         let claims = Claims::new(options.limits.request_ids_max);
         let view = NodeView {
             step_us: 0,
@@ -272,9 +265,7 @@ impl Node {
             stats: Stats::default(),
             ops: OpTable::default(),
             dot_counter: 0,
-            request_ids,
-            forwarded_ops,
-            forwarded_puts,
+            attempts,
             timed_out_batches: TimedOutBatches::default(),
             claims,
             repairs: Repairs::default(),
@@ -382,6 +373,11 @@ impl Node {
             repairs: self.repairs.len(),
             hint_jobs: self.hints.jobs(),
         }
+    }
+
+    /// Changes [`Limits::disk_jobs_max`]. Jobs that are queued already stay.
+    pub const fn set_disk_jobs_max(&mut self, max: usize) {
+        self.view.limits.disk_jobs_max = max;
     }
 
     /// The node's event counters since the process started, for metrics.

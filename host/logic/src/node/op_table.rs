@@ -30,6 +30,8 @@ pub(crate) struct OpTable {
     /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
     /// epoch.
     pub(crate) awaiting_epoch: BTreeMap<Tag, Epoch>,
+    /// The requests of which an attempt may have written, each with the error that says so. The reply removes it.
+    pub(crate) unknown_outcomes: BTreeMap<Waiter, OpError>,
 }
 
 impl OpTable {
@@ -150,25 +152,4 @@ impl OpTable {
     pub(crate) fn lingering_bytes(&self) -> usize {
         self.lingering_bytes
     }
-}
-
-/// Chooses the error for a failed CRDT operation. If an earlier attempt may have written (`unknown` is set), the error
-/// must not imply "nothing was written". The client would then try another node, and apply the operation twice.
-pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpError {
-    let denies = matches!(
-        error,
-        OpError::Busy { .. }
-            | OpError::ClockOff { .. }
-            | OpError::Forming { .. }
-            | OpError::NotAdmitted
-            | OpError::NoDot { .. }
-            | OpError::NoOwner
-            | OpError::NoAdmittedOwner
-            | OpError::Type { .. }
-            | OpError::ValueRefused { .. }
-            | OpError::Inspector { .. }
-            | OpError::Timeout { write: false, .. }
-            | OpError::QuorumLost { write: false, .. }
-    );
-    unknown.filter(|_| denies).unwrap_or(error)
 }

@@ -32,6 +32,7 @@ impl Node {
     /// ring.
     pub(crate) fn serve_peer(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let (epoch, ring_digest) = match &message {
+            Message::Write { repeated_in: Some(epoch), ring_digest, .. } => (*epoch, Some(*ring_digest)),
             Message::Write { version, fresh, ring_digest, .. } => (version.epoch, fresh.then_some(*ring_digest)),
             Message::StoreHint { version, ring_digest, .. } => (version.epoch, Some(*ring_digest)),
             Message::Read { epoch, ring_digest, .. }
@@ -59,9 +60,21 @@ impl Node {
             }
         }
         match message {
-            Message::Write { tag, key, version, superseded, fresh, ordered, restores, durability, receipt, .. } => {
+            Message::Write {
+                tag,
+                key,
+                version,
+                superseded,
+                fresh,
+                ordered,
+                restores,
+                durability,
+                receipt,
+                repeated_in,
+                ..
+            } => {
                 let plain = OwnerWrite::plain(key, version, superseded, fresh, durability);
-                self.serve_write(step, from, tag, OwnerWrite { ordered, restores, receipt, ..plain });
+                self.serve_write(step, from, tag, OwnerWrite { ordered, restores, receipt, repeated_in, ..plain });
             }
             Message::Read { tag, key, want, .. } => {
                 let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
@@ -171,9 +184,10 @@ impl Node {
         write: &OwnerWrite,
     ) -> Result<Policy, WriteOutcome> {
         let late = self.refusal_if_closed(write);
-        if write.fresh && !self.view.accepts_epoch(write.version.epoch) {
+        let epoch = write.request_epoch();
+        if epoch.is_some_and(|epoch| !self.view.accepts_epoch(epoch)) {
             Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
-        } else if write.fresh && !self.view.may_in(self.view.place_of(&write.key).1, Duty::Count) {
+        } else if epoch.is_some() && !self.view.may_in(self.view.place_of(&write.key).1, Duty::Count) {
             // Its answer would also say that it has seen no later write, and no delete.
             Err(WriteOutcome::Refused(Refused::Rebuilding))
         } else if let Some(outcome) = late {
@@ -187,7 +201,7 @@ impl Node {
             admit_key(&mut context!(self, step), &self.moves, &write.key).map_err(|refused| match refused {
                 // The coordinator is in an older epoch, in which this write may have been valid. Answer `StaleEpoch`,
                 // so that the coordinator retries.
-                Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
+                Refused::NotOwner | Refused::UnknownKeyspace if epoch.is_some_and(|epoch| epoch < current) => {
                     WriteOutcome::StaleEpoch { current }
                 }
                 refused => WriteOutcome::Refused(refused),
@@ -205,7 +219,7 @@ impl Node {
         }
         let partition = write.key.place(self.view.state.partition_bits).partition;
         let causal = self.view.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
-        let closed = self.gc.is_closed(&self.view, partition, &write.version, causal);
+        let closed = write.repeated_in.is_none() && self.gc.is_closed(&self.view, partition, &write.version, causal);
         // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
         // coordinator retry with a later one.
         closed.then(|| match write.fresh {
@@ -239,6 +253,12 @@ impl Node {
     pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, mut write: OwnerWrite, policy: Policy) {
         write.needs_original = write.version.is_touched()
             && self.gc.may_have_purged_since_read(&self.view, self.view.place_of(&write.key).1, &write.version);
+        // No version of a closed epoch may arrive anew. An owner only confirms that it has this one, or its successor.
+        if write.repeated_in.is_some()
+            && self.gc.is_closed(&self.view, self.view.place_of(&write.key).1, &write.version, true)
+        {
+            write.required_dots.push(write.version.dot);
+        }
         if write.fresh {
             self.anti_entropy.note_write(step.now.mono_us, self.view.place_of(&write.key).1);
         }

@@ -129,8 +129,7 @@ pub enum OpError {
          the outcome"
     )]
     InProgress,
-    /// The error for a retried CRDT update, when it is still unknown whether an earlier attempt was applied. This
-    /// attempt was not applied.
+    /// The owners have not ruled out an earlier attempt of a write in a causal keyspace. This one was not applied.
     #[error(
         "{}; this attempt changed nothing. Send it again with the same request id and the option `retried`, to any \
          node",
@@ -200,7 +199,65 @@ pub enum OpError {
     NoVerdict { key: String, is_quarantined: bool },
 }
 
+/// What the attempt that has ended with an error may have written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriteEffect {
+    /// Nothing, for a cause on the node that has answered. Another owner may succeed.
+    NothingHere,
+    /// Nothing. The cause may have arisen after an earlier attempt.
+    Nothing,
+    /// Nothing. The error is the verdict on the request itself, so it holds for all attempts.
+    Rejected,
+    Unknown,
+}
+
 impl OpError {
+    /// No arm is a wildcard, so that each new error must say this.
+    #[must_use]
+    pub const fn effect(&self) -> WriteEffect {
+        match self {
+            Self::NotAdmitted | Self::ClockOff { .. } | Self::NoDot { .. } | Self::NoOwner | Self::NotPacked(_) => {
+                WriteEffect::NothingHere
+            }
+            // A data type sees an operation only after the owner has found no earlier attempt.
+            Self::Type { error: TypeError::Refused(_) }
+            | Self::TooManySiblings { acks: 0, causal: true, .. }
+            | Self::UnknownKeyspace(_)
+            | Self::Invalid(_)
+            | Self::TooLarge { .. }
+            | Self::ContextNeeded
+            | Self::ConditionFailed { .. } => WriteEffect::Rejected,
+            Self::Timeout { write: false, .. }
+            | Self::QuorumLost { write: false, .. }
+            | Self::BehindSession
+            | Self::NoVerdict { .. }
+            | Self::Forming { .. }
+            | Self::Busy { .. }
+            | Self::NoAdmittedOwner
+            | Self::NotUpgraded { .. }
+            | Self::Restoring { .. }
+            | Self::Type { .. }
+            | Self::ValueRefused { .. }
+            | Self::Inspector { .. } => WriteEffect::Nothing,
+            Self::Timeout { write: true, .. }
+            | Self::QuorumLost { write: true, .. }
+            | Self::TooManySiblings { .. }
+            | Self::InProgress
+            | Self::EarlierAttempt { .. }
+            | Self::Forgotten => WriteEffect::Unknown,
+        }
+    }
+
+    /// The error for the client, if an earlier attempt has ended with `unknown`. It must not hear that nothing was
+    /// written, or it would send the write elsewhere as a new one.
+    #[must_use]
+    pub fn after(self, unknown: Option<Self>) -> Self {
+        match self.effect() {
+            WriteEffect::NothingHere | WriteEffect::Nothing => unknown.unwrap_or(self),
+            WriteEffect::Rejected | WriteEffect::Unknown => self,
+        }
+    }
+
     /// The error for a client's request, if its keyspace is closed for a restore.
     #[must_use]
     pub fn if_restoring(state: &State, id: KeyspaceId) -> Option<Self> {

@@ -51,8 +51,11 @@ pub enum Message {
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
-        /// The id of the CRDT operation that produced the value, if any. The owner stores the id to recognize retries.
+        /// The id of a client's write in a causal keyspace. The owner stores it to recognize retries.
         receipt: Option<ReceiptId>,
+        /// For a repair that counts towards the quorum of a retry: the epoch in which the coordinator has chosen the
+        /// owners. `ring_digest` is then that of this epoch.
+        repeated_in: Option<Epoch>,
     },
     /// A [`Message::Write`] for several owners in another region, which crosses the long link once. Each owner answers
     /// the coordinator itself.
@@ -62,7 +65,7 @@ pub enum Message {
         next: Nodes,
         write: Box<Self>,
     },
-    /// Asks an owner whether it has already stored a CRDT operation that is being retried. The answer is
+    /// Asks an owner whether it has already stored a causal write that is being retried. The answer is
     /// [`Message::Written`].
     Dedup {
         tag: Tag,
@@ -215,7 +218,8 @@ pub enum WriteOutcome {
         answer: Option<Bytes>,
     },
     /// The answer to [`Message::Dedup`]. If the owner remembers applying the operation, holds the dot of a version that
-    /// includes it, and the whole record.
+    /// includes it, and the whole record. For a put or a delete, the record has only that version: without its value if
+    /// it is superseded, and not at all if the owner no longer has a trace of it.
     DedupAnswer(Option<(Dot, Record)>),
     /// Another answer to [`Message::Dedup`]: the owner has no receipt, but has lost its receipts in a rebuild.
     DedupUnknown {

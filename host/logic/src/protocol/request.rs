@@ -4,8 +4,9 @@ use crate::cluster::{
     ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, State, TOUCH_LEVEL, UNDO_LEVEL,
 };
 use crate::model::context::Context;
-use crate::model::id::{NodeId, PartitionId};
+use crate::model::id::{Dot, NodeId, PartitionId};
 use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::{Durability, ResolverHash};
 use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::operation::{Condition, Operation};
@@ -115,6 +116,12 @@ impl Request {
             validated_by: None,
             filter: None,
         }
+    }
+
+    /// The dot that a restore has chosen for a sibling. It travels as the request id.
+    #[must_use]
+    pub fn restored_dot(&self) -> Option<Dot> {
+        self.request_id.filter(|_| self.origin.restores()).and_then(Version::restored_dot)
     }
 
     /// The size of all keys, values and contexts of the request.

@@ -88,6 +88,7 @@ fn relay(tag: Tag) -> Message {
         ring_digest: RingDigest(8),
         durability: Durability::Os,
         receipt: None,
+        repeated_in: None,
     };
     Message::Relay { coordinator: NodeId(2), next: [NodeId(3)].into_iter().collect(), write: Box::new(write) }
 }
@@ -108,6 +109,7 @@ pub(super) fn messages() -> Vec<Message> {
             ring_digest: RingDigest(8),
             durability: Durability::Sync,
             receipt: Some(ReceiptId(5)),
+            repeated_in: None,
         },
         Message::Write {
             tag,
@@ -120,6 +122,7 @@ pub(super) fn messages() -> Vec<Message> {
             ring_digest: RingDigest::default(),
             durability: Durability::Os,
             receipt: None,
+            repeated_in: None,
         },
         relay(tag),
         Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9) },

@@ -11,15 +11,16 @@ use crate::history::backups::Backup;
 use crate::history::{RegisterEvent, SessionRead};
 use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
-use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::id::{Dot, Key, NodeId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
-use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::{Job, WriteJob};
 use mks_logic::protocol::message::Message;
 use mks_logic::protocol::watch::Polled;
+use std::collections::BTreeSet;
 
 /// The result of a check. `Err` describes the violation.
 pub type Verdict = Result<(), String>;
@@ -46,7 +47,8 @@ impl<'a> Replied<'a> {
     }
 }
 
-/// A property that must hold in every run. An invariant implements the hooks that it needs.
+/// A property that must hold in every run. An invariant implements the hooks that it needs. It counts its
+/// cases with `SimState::count_checks`, and leaves one out only through `SimState::excuses`.
 pub trait Invariant {
     /// The name of the invariant, as shown when it is violated.
     fn name(&self) -> &'static str;
@@ -192,6 +194,15 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
+/// The timestamp, the owners, the hints and the causal context in the acknowledgement of a write.
+pub(crate) fn acknowledgement(reply: &Reply) -> Option<(Hlc, u8, u8, Option<&Context>)> {
+    match reply {
+        Ok(Answer::Written { written, acks, hints, context, .. }) => Some((*written, *acks, *hints, context.as_ref())),
+        Ok(Answer::Applied { written, acks, hints, .. }) => Some((*written, *acks, *hints, None)),
+        _ => None,
+    }
+}
+
 /// Whether `record` contains or supersedes a given write.
 /// - For a causal write, the record's context must include `context`.
 /// - For other writes, the record's timestamp must be at least `written`. In a keyspace where deletes are permanent,
@@ -203,4 +214,22 @@ pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, contex
         || record.latest() >= Some(written) || deleted() || may_have_lost,
         |c| record.context().includes(c),
     )
+}
+
+/// The dots of the states of data types, by key and timestamp. Timestamps don't order such states, and their
+/// acknowledgements have no context.
+#[derive(Debug, Default)]
+pub(crate) struct StateDots(BTreeSet<(Key, Hlc, Dot)>);
+
+impl StateDots {
+    pub(crate) fn note(&mut self, sim: &SimState, effects: &[Effect]) {
+        let writes = effects.iter().filter_map(write_of).filter(|(.., fresh)| *fresh && sim.plan.workload.is_typed());
+        self.0.extend(writes.map(|(key, version, _)| (key.clone(), version.written, version.dot)));
+    }
+
+    /// Whether `record` contains or supersedes a state of `key` with the timestamp `written`.
+    pub(crate) fn is_covered(&self, record: &Record, key: &Key, written: Hlc) -> bool {
+        let from = self.0.range((key.clone(), written, Dot::default())..);
+        from.take_while(|(known, at, _)| (known, *at) == (key, written)).any(|(.., dot)| record.context().covers(*dot))
+    }
 }

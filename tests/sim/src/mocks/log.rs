@@ -11,7 +11,7 @@ use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::workloads::Workload;
 use mks_logic::cluster::{
-    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceMode, LEVEL, RegionChange, State,
+    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceMode, RegionChange, State,
 };
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_logic::port::{ResolverHash, Role};
@@ -210,8 +210,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     let shape @ (nodes, partition_bits) = (founders, plan.partition_bits);
     let mut state = formed.entry(shape).or_insert_with(|| form_with(nodes, partition_bits)).clone();
     drop(formed);
-    if !plan.faults.has(Fault::Releases) {
-        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
+    if let Some(entry) = state.level_entry(|_, _| Some(plan.first_level())) {
         state.apply(&entry).map(drop).expect("all members were asked");
     }
     add_regions(&mut state, plan);

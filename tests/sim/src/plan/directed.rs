@@ -67,6 +67,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("cut-sets", regions::cut_sets, &[Bug::DeleteUntrimmed]),
     scenario("cut-lifetimes", regions::cut_lifetimes, &[Bug::ExpiryCutsOff]),
     scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
+    scenario("retried-puts", retried_puts, &[Bug::NoPutReceipts]),
     scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
     scenario("sessions", sessions, &[Bug::SessionForgets]),
@@ -320,6 +321,11 @@ fn switch(seed: u64) -> Plan {
 /// Increments of one counter overlap, and crashes make clients retry them.
 fn counters(seed: u64) -> Plan {
     Plan { keys: 1, lasting_us: 20 * MS, ..busy(seed, Workload::Counts, &[Fault::Kill]) }
+}
+
+/// Crashes and lost replies make clients retry causal puts.
+fn retried_puts(seed: u64) -> Plan {
+    Plan { workload: Workload::Carts, ..counters(seed) }
 }
 
 /// Most nodes own no copy of a counter, and lose their links to the owners while they forward increments.

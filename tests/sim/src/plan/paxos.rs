@@ -70,8 +70,8 @@ impl Plan {
         if plan.workload != Workload::Tombstones {
             plan.workload = Workload::Registers;
         }
-        // Such a keyspace exists only after an upgrade has ended, and its mock plugins are built in.
-        plan.faults = plan.faults.without(FaultSet::default().with(Fault::Releases).with(Fault::Quarantine));
+        plan.faults = plan.faults.without(FaultSet::default().with(Fault::Quarantine));
+        plan = if typed { plan.quarantine() } else { plan };
         plan.neighbour = false;
         plan.delete_once = false;
         (plan.watched, plan.ttl_ms) = if typed { (false, 0) } else { (plan.watched, plan.ttl_ms) };

@@ -8,6 +8,7 @@ use crate::workloads::Workload;
 use mks_logic::cluster::Copies;
 use mks_logic::model::id::{NodeId, RegionId};
 use mks_logic::model::limits::Limits;
+use mks_logic::model::trail::CLIENT_CLOCK_ERROR_MS;
 
 const LINEARIZABLE_PERCENT: u64 = 10;
 const BACKUPS_PERCENT: u64 = 6;
@@ -63,7 +64,7 @@ impl Plan {
         };
         let plan = loop {
             let plan = plan_of(rng.draw());
-            if plan.quorums.0 <= 3 && plan.full_read_quorum().is_none() && !plan.faults.has(Fault::Releases) {
+            if plan.quorums.0 <= 3 && plan.full_read_quorum().is_none() {
                 break plan;
             }
         };
@@ -103,6 +104,9 @@ impl Plan {
             limits: Limits { clock_offset_max_ms: 100, ..usual_limits() },
             ..Self::calm(seed)
         };
+        // A node asks other regions for receipts until its ring is older than the error of any client's clock.
+        let idle_us = 2 * CLIENT_CLOCK_ERROR_MS * MS;
+        let plan = Self { idle_start_us: idle_us, load_us: plan.load_us + idle_us, ..plan };
         let plan = plan.in_regions(Shape { has_witness: true, ..Shape::TWO }, &mut rng);
         plan.adjust(|regions| (regions.is_only_cut, regions.named_percent, regions.delay_us) = (true, 100, 75 * MS))
     }

@@ -56,6 +56,7 @@ impl Plan {
             behind_us: 0,
             idle_us: 500 * MS,
             away_us: 0,
+            idle_start_us: 0,
             skew_ms: 20,
             limits: usual_limits(),
             gossip: SLOW_GOSSIP,

@@ -181,7 +181,7 @@ impl Plan {
 
     /// Makes some runs quarantine the keyspace's plugin, which stops it on all nodes. This affects only CRDTs and
     /// merging resolvers, which count as uploaded plugins.
-    fn quarantine(mut self) -> Self {
+    pub(super) fn quarantine(mut self) -> Self {
         if Rng::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
         }
@@ -391,11 +391,6 @@ impl Plan {
         }
         self.deletes_types = self.workload.is_typed();
         self.ttl_ms = rng.pick(&[0, 300, 1_500]);
-        if self.ttl_ms > 0 {
-            // Disable watches, because they do not report expiry. A watching client would keep expired values that a
-            // scan no longer returns.
-            self.watched = false;
-        }
         if self.workload != Workload::Tombstones && rng.chance(50) {
             let kept = PURGING_FAULTS.into_iter().filter(|fault| self.faults.has(*fault) && rng.chance(60));
             self.faults = kept.fold(FaultSet::default(), FaultSet::with);

@@ -28,6 +28,7 @@ use crate::sim_state::Phase;
 use crate::workloads::Workload;
 use mks_logic::cluster::{ChangeRequest, Copies, Entry, Keyspace, MemberState, State};
 use mks_logic::model::id::NodeId;
+use mks_logic::model::limits::Limits;
 use mks_logic::port::StoreError;
 use std::sync::Arc;
 
@@ -317,17 +318,21 @@ impl World {
         }
     }
 
-    /// Ends all faults: restarts crashed nodes, restores links and disks, and limits clock skew to 100 ms.
+    /// Ends all faults: restarts crashed nodes, restores links and disks, lengthens short disk queues, and limits clock
+    /// skew to 100 ms.
     pub(crate) fn heal(&mut self) {
         self.sim.phase = Phase::Recovery;
         self.sim.healed_us = self.sim.now_us;
         self.sim.log.stalled_until = self.sim.log.stalled_until.min(self.sim.now_us);
         self.note(|| "HEAL".into());
+        let disk_jobs_max = Limits::default().disk_jobs_max;
+        self.sim.plan.limits.disk_jobs_max = disk_jobs_max;
         for id in (1..=self.sim.plan.machines()).map(NodeId) {
             let now_us = self.sim.now_us;
             let plugins = self.healthy_plugins(id);
             let machine = self.machine(id);
             machine.disk.heal();
+            machine.node.iter_mut().for_each(|node| node.set_disk_jobs_max(disk_jobs_max));
             machine.plugins = plugins;
             machine.slow = 1;
             machine.paused_until = machine.paused_until.min(now_us);

@@ -18,6 +18,7 @@ use crate::mutation::Mutation;
 use crate::plan::{MS, PARTITION_BITS, Plan, part};
 use crate::report::Report;
 use crate::rng::Rng;
+use crate::sim_state::coverage::{Coverage, Tally};
 use crate::sim_state::expiry::ClockErrors;
 use crate::sim_state::{Phase, SimState};
 use crate::trace::{Retention, Trace};
@@ -90,6 +91,7 @@ impl World {
             clock_errors: ClockErrors::default(),
             healed_us: u64::MAX,
             final_reads_us: u64::MAX,
+            tally: Tally::default(),
             plan,
         };
         let plan = &sim.plan;
@@ -111,7 +113,7 @@ impl World {
             node_rng: Rng::new(seed, part::NODES),
             heap: BinaryHeap::new(),
             scheduled: 0,
-            invariants,
+            invariants: invariants.into_iter().map(|invariant| (invariant, Coverage::default())).collect(),
             effects: Vec::new(),
             sim,
         };
@@ -126,7 +128,7 @@ impl World {
             let plugins = self.healthy_plugins(id);
             let mut rng = Rng::new(plan.seed, part::NODES + (id.0 << 8));
             let machine = self.machine(id);
-            machine.level = if plan.faults.has(Fault::Releases) { 0 } else { machine.level };
+            machine.level = plan.first_level();
             machine.plugins = plugins;
             if plan.faults.has(Fault::Skew) {
                 machine.skew_ms = rng.around(plan.skew_ms);
@@ -146,7 +148,7 @@ impl World {
             self.open(id);
         }
         for client in 0..plan.clients {
-            self.schedule(50 * MS, Event::Client(client));
+            self.schedule(plan.idle_start_us + 50 * MS, Event::Client(client));
         }
         self.start_watchers();
         if plan.backups {
@@ -163,7 +165,7 @@ impl World {
             if rate {
                 self.report.count(fault);
             } else {
-                self.schedule(first, Event::Fault(fault));
+                self.schedule(plan.idle_start_us + first, Event::Fault(fault));
             }
         }
     }

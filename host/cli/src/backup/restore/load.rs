@@ -22,6 +22,8 @@ const PIECES_MAX: usize = 12;
 pub(super) struct RecordsCall<'a> {
     pub(super) client: &'a Client,
     pub(super) records: &'a [StoredRecord],
+    /// A UUIDv7 that all attempts share.
+    pub(super) id: &'a Bytes,
     /// When the first attempt of this call was made.
     began: Instant,
     attempts: &'a Cell<u32>,
@@ -81,10 +83,16 @@ impl<'a> RecordSender<'a> {
             }
             let turn = self.turn.replace(self.turn.get() + 1);
             let began = Instant::now();
-            let attempts = &Cell::new(0);
+            let (attempts, id) = (&Cell::new(0), &mks_client::request_id());
             let send = async |failures| {
-                call(RecordsCall { client: self.nodes.by_turn(turn + failures), records: &records, began, attempts })
-                    .await
+                call(RecordsCall {
+                    client: self.nodes.by_turn(turn + failures),
+                    records: &records,
+                    id,
+                    began,
+                    attempts,
+                })
+                .await
             };
             answers.push(retry_transient(self.patience, send).await?);
         }

@@ -256,6 +256,7 @@ impl KeyRestore<'_> {
                     only_missing: self.choices.missing,
                     plan: self.is_plan,
                     repeats_after_ms: call.repeats_after_ms().filter(|_| !self.is_plan),
+                    call_id: call.id.clone(),
                 });
                 async move { backup.restore_keys(request).await }
             };

@@ -13,7 +13,7 @@
 //! 3. *Ended*: only one ring is in force.
 
 use crate::cluster::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX, Ring};
-use crate::cluster::{Copies, Entry, MEMBERS_MAX, Member, MemberState, Refusal, State};
+use crate::cluster::{Copies, Entry, MEMBERS_MAX, Member, MemberState, REVERT_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -72,7 +72,7 @@ pub struct Change {
     /// and these settings at the same time, so this map is empty during a ring change.
     pub copies: BTreeMap<KeyspaceId, Copies>,
     /// For each moving partition, the owners that still have to fetch its data. If a partition is absent from this map,
-    /// reads already go to its new owners.
+    /// reads already go to its new owners. One with an empty list has returned to its old owners.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
     /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
@@ -394,7 +394,7 @@ impl State {
             // Advance by two, because owners also accept requests from the previous epoch.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
-            if hopeless {
+            if self.revert_cutovers() || hopeless {
                 self.requested_changes += 1;
             }
         }
@@ -403,17 +403,39 @@ impl State {
         }
     }
 
+    /// Returns the partitions whose new owners have died to their old owners, which have got all writes during the
+    /// move. Otherwise their keys would read as absent. Returns whether there are such partitions.
+    fn revert_cutovers(&mut self) -> bool {
+        let Some(change) = self.change.as_ref().filter(|change| change.copies.is_empty()) else { return false };
+        if self.level < REVERT_LEVEL || self.dead_members().next().is_none() {
+            return false;
+        }
+        let replications = self.replications();
+        let was_better = |partition: &PartitionId| {
+            let dead = |owners: &[NodeId]| owners.iter().filter(|owner| !self.has_living(**owner)).count();
+            let all = || replications.iter().flat_map(|replication| self.all_tables(*partition, *replication));
+            all().any(|tables| dead(tables.old) < dead(tables.next))
+                && all().all(|tables| dead(tables.old) <= dead(tables.next))
+        };
+        let reverted: Vec<_> = self.partitions().filter(|p| change.is_cut(*p)).filter(was_better).collect();
+        let Some(change) = self.change.as_mut().filter(|_| !reverted.is_empty()) else { return false };
+        change.waits.extend(reverted.into_iter().map(|partition| (partition, Vec::new())));
+        true
+    }
+
     /// Returns true if the running ring or replication change can end safely. Old owners serve reads until they learn
     /// of the switch to the new owners. So each partition must have fewer than R such owners left
-    /// (`docs/design/membership.md`).
+    /// (`docs/design/membership.md`). For a partition that has returned, the same holds for the new owners.
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let replications = self.replications();
         let silent = |node: &&NodeId| !change.seen.contains(node) && self.members.contains_key(node);
-        ring.iter().filter(|(partition, _)| change.is_cut(*partition)).all(|(partition, _)| {
+        let was_cut = |partition| change.waits.get(&partition).is_none_or(Vec::is_empty);
+        ring.iter().filter(|(partition, _)| was_cut(*partition)).all(|(partition, _)| {
             let all = replications.iter().flat_map(|replication| self.all_tables(partition, *replication));
             all.filter(|tables| tables.now.is_strict() || tables.then.is_strict()).all(|tables| {
-                let silent: Vec<&NodeId> = tables.old.iter().filter(silent).collect();
+                let former = if change.is_cut(partition) { tables.old } else { tables.next };
+                let silent: Vec<&NodeId> = former.iter().filter(silent).collect();
                 // Old owners may serve stale reads until they confirm the switch to the new owners, so wait for them.
                 // Even an owner that was declared dead might still be running. But if only dead owners are left, stop
                 // waiting, or the change would never end.

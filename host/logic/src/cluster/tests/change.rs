@@ -382,6 +382,23 @@ fn a_new_owner_that_dies_during_its_move_loses_nothing() {
 }
 
 #[test]
+fn reads_return_to_the_old_owner_when_the_new_one_is_declared_dead() {
+    let mut state = formed();
+    apply(&mut state, &[create("single", 1, 1, 1), open(4, 41), accept(4)]);
+    state.level = LEVEL;
+    let old = state.ring.clone();
+    begin(&mut state);
+    let change = state.change.clone().unwrap();
+    let cut = state.partitions().find(|partition| change.next.owners(*partition, 1) == [NodeId(4)]).unwrap();
+    apply(&mut state, &[Entry::Hold { change: change.id, node: NodeId(4), partitions: vec![cut] }]);
+    assert_eq!(state.owners_of(cut, KeyspaceId(2)).read, [NodeId(4)]);
+    apply(&mut state, &[leave(4, true)]);
+    assert_ne!(state.owners_of(cut, KeyspaceId(2)).read, [NodeId(4)]);
+    see_all(&mut state);
+    assert_eq!((&state.change, &state.ring), (&None, &old));
+}
+
+#[test]
 fn a_plan_shows_what_moves_and_changes_nothing() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41)]);

@@ -1,17 +1,16 @@
 //! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
 mod routing;
+mod restore;
 pub(crate) mod validation;
 
 use super::plugin::PluginCall;
-use super::write::Update;
 use crate::cluster::KeyspaceKind;
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::item_id;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
-use crate::node::op_table::prefer_unknown;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{ResolverHash, Role};
 use crate::protocol::error::OpError;
@@ -37,12 +36,12 @@ pub(crate) enum Route {
 
 impl Node {
     /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
-    pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
-        let unknown = self.unknown_if_retry(&request);
+    pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) {
+        self.recall_attempts(waiter, &mut request);
         let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
         let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
         if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, client, request)) {
-            self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
+            self.reply(step, waiter, Err(error));
         }
     }
 
@@ -83,7 +82,7 @@ impl Node {
             return self.start_linearizable(step, (waiter, deadline), request, key);
         }
         if let Route::Forward(place) = self.route(step, waiter, &request)? {
-            return self.forward(step, (waiter, deadline), request, place, BTreeSet::new(), false);
+            return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
         }
         let client = (waiter, deadline);
         let request = &request;
@@ -92,11 +91,11 @@ impl Node {
                 self.start_lifetime_write(step, client, request, key, Some(value))
             }
             Operation::Touch { key } => self.start_lifetime_write(step, client, request, key, None),
-            Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
+            Operation::Put { key, value } => self.start_put(step, client, request, key, Some(value.clone())),
             Operation::Delete { key } if self.is_typed_write(request) => {
                 self.start_apply(step, client, request, key, ApplyAction::Delete)
             }
-            Operation::Delete { key } => self.start_write(step, client, request, key, Update::Delete),
+            Operation::Delete { key } => self.start_put(step, client, request, key, None),
             Operation::Get { key } => self.start_get(step, client, request, key),
             Operation::Apply { key, operation } => {
                 self.start_apply(step, client, request, key, ApplyAction::Operate(operation.clone()))
@@ -159,34 +158,6 @@ impl Node {
         self.start_read(step, client, key.clone(), QuorumOptions::of(request), timestamp_min)
     }
 
-    /// Whether the request modifies a single key in a CRDT keyspace. Owners deduplicate the retries of such a request.
-    pub(crate) fn is_typed_write(&self, request: &Request) -> bool {
-        !request.operation.reads() && request.operation.key().is_some_and(|key| self.is_crdt(key))
-    }
-
-    /// Whether `key` is in a causal keyspace with a data type.
-    pub(crate) fn is_crdt(&self, key: &Key) -> bool {
-        self.view.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal())
-    }
-
-    /// Starts a CRDT update. If the request may be a retry, first asks the replicas whether they already applied it.
-    fn start_apply(
-        &mut self,
-        step: &mut Step<'_>,
-        client: Client,
-        request: &Request,
-        key: &Key,
-        action: ApplyAction,
-    ) -> Result<(), OpError> {
-        let retry = self.needs_dedup(step, request, key, &action, step.now.mono_us);
-        let request = request.clone();
-        let key = key.clone();
-        match retry {
-            Some(id) => self.start_dedup(step, client, request, key, action, id),
-            None => self.read_for_apply(step, client, request, key, action, None),
-        }
-    }
-
     /// Starts each item of a batch as a request of its own, and collects their replies. An item that its validator has
     /// not accepted fails alone.
     fn start_batch(
@@ -210,13 +181,13 @@ impl Node {
                 None => Operation::Delete { key },
             };
             // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
-            let request_id = batch.request_id.map(|id| item_id(id, item));
+            let request_id = batch.request_id.map(|id| item_id(id, u64::from(item)));
             let expires_ms = expires_ms.or(batch.expires_ms);
             // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(now_ms).max(1) };
             let ttl_ms = expires_ms.map(left).or(batch.ttl_ms);
             let session = batch.session.clone();
-            let request = Request {
+            let mut request = Request {
                 operation,
                 deadline_ms,
                 request_id,
@@ -231,6 +202,7 @@ impl Node {
                 ..*batch
             };
             let waiter = Waiter::Item { batch: tag, item };
+            self.recall_attempts(waiter, &mut request);
             let started = match verdicts.remove(&item).transpose() {
                 Ok(validator) => {
                     let request = Request { validated_by: validator.map(Box::new), ..request };

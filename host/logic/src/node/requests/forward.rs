@@ -1,15 +1,14 @@
 //! Forwards a request to an owner, which then coordinates it, and relays the reply.
 
 use crate::cluster::Duty;
+use crate::coordinator::retry::Delegate;
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
-use crate::node::op_table::prefer_unknown;
 use crate::node::shared::ranking::Work;
 use crate::node::{Client, Node, Op, OpKind, Step};
-use crate::port::TypeError;
 use crate::protocol::answer::Reply;
-use crate::protocol::error::OpError;
+use crate::protocol::error::{OpError, WriteEffect};
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -18,31 +17,17 @@ use alloc::collections::BTreeSet;
 /// After this many owners, a lost link ends a request. A refusal does not: only the last owner may be able to write.
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
-/// Whether the error means that the owner wrote nothing, and that another owner may succeed.
-pub(super) const fn is_local_failure(error: &OpError) -> bool {
-    matches!(
-        error,
-        OpError::NoDot { .. }
-            | OpError::NoOwner
-            | OpError::NotAdmitted
-            | OpError::ClockOff { .. }
-            | OpError::NotPacked(_)
-    )
-}
-
 impl Node {
     /// Forwards a request to an owner of its partition. Prefers a fast owner, and skips the owners in `tried`.
     ///
-    /// The owner must be known to support all features that the request uses ([`Request::level`]). `may_have_run`
-    /// is true if an owner in `tried` may have applied the request.
+    /// The owner must be known to support all features that the request uses ([`Request::level`]).
     pub(crate) fn forward(
         &mut self,
         step: &mut Step<'_>,
-        (waiter, deadline): Client,
-        mut request: Request,
+        client: Client,
+        request: Request,
         place @ (keyspace, _): (KeyspaceId, PartitionId),
         mut tried: BTreeSet<NodeId>,
-        mut may_have_run: bool,
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         let owners = self.view.owners(place, request.reach).read;
@@ -50,43 +35,31 @@ impl Node {
         if level > 0 && owners.iter().all(|owner| self.view.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
-        let to = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
-        let typed = self.is_typed_write(&request);
-        let id = request.request_id.filter(|_| typed);
-        let mut before = id.and_then(|id| self.forwarded_ops.owner_of(id));
-        if self.owners_dedup() && (before.take().is_some() || may_have_run) {
-            // A client that marks its retry knows of the earlier attempt, so it may get the refusal of this one.
-            may_have_run |= !request.retried;
-            request.retried = true;
-        }
-        let is_handover = !typed && !request.operation.reads() && self.owns(&request, place);
-        let (to, incarnation, may_have_run) = match (before.or_else(|| self.handed_over_to(&request)), to) {
-            (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
-            (Some(_), _) => return Err(self.unknown_outcome(&request)),
-            (None, to) => {
-                let to = to.ok_or_else(|| self.no_coordinator(&request, place))?;
-                let incarnation = self
-                    .view
-                    .state
-                    .members
-                    .get(&to)
-                    .filter(|_| id.is_some() || is_handover)
-                    .map(|member| member.incarnation);
-                (to, incarnation.unwrap_or(Incarnation(0)), may_have_run)
+        let delegate = match self.attempts.last(request.request_id).delegate().filter(|last| last.pinned.is_some()) {
+            Some(last) if self.view.is_linked(last.owner) && !tried.contains(&last.owner) => last,
+            Some(_) => return Err(self.unknown_outcome(&request)),
+            None => {
+                let owner = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
+                self.delegate(owner.ok_or_else(|| self.no_coordinator(&request, place))?, &request, place)
             }
         };
-        id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
-        if let Some(id) = request.request_id.filter(|_| !typed) {
-            self.forwarded_puts.insert(id, (to, incarnation));
+        if let Some(id) = request.request_id {
+            self.attempts.forwarded(id, delegate);
         }
-        tried.insert(to);
-        self.send_forward(
-            step,
-            (waiter, deadline),
-            OpKind::Forward { to, request, place, tried, may_have_run },
-            incarnation,
-        );
+        tried.insert(delegate.owner);
+        let forward = OpKind::Forward { to: delegate.owner, request, place, tried };
+        self.send_forward(step, client, forward, delegate.pinned.unwrap_or(Incarnation(0)));
         Ok(())
+    }
+
+    /// Without receipts, releases promise that an operation counts once, and that a retry through an owner leaves no
+    /// second sibling.
+    fn delegate(&self, owner: NodeId, request: &Request, place: (KeyspaceId, PartitionId)) -> Delegate {
+        let lacks_receipt =
+            request.request_id.is_some() && self.is_causal_write(request) && !self.has_receipts(request);
+        let is_pinned = lacks_receipt && (self.is_typed_write(request) || self.owns(request, place));
+        let member = self.view.state.members.get(&owner).filter(|_| is_pinned);
+        Delegate { owner, pinned: member.map(|member| member.incarnation) }
     }
 
     /// The error for a request that no further owner can take.
@@ -116,7 +89,7 @@ impl Node {
         // Any other owner would have to rescan the watched keys, or would not recognize the retry.
         let earlier = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
-            _ => request.request_id.and_then(|id| self.forwarded_puts.owner_of(id)).map(|(owner, _)| owner),
+            _ => self.attempts.last(request.request_id).delegate().map(|last| last.owner),
         };
         // Among equally fast owners, a request id selects the same one on all nodes and in all releases.
         let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
@@ -126,12 +99,6 @@ impl Node {
         earlier
             .filter(|owner| owners.contains(owner) && is_fit(owner) && view.is_alive(*owner))
             .or_else(|| view.rank(now_us, in_turn, work).best_first().next())
-    }
-
-    /// The process to which this node, as an owner, has handed over an earlier attempt of a put or a delete. A retry
-    /// through an owner must leave no second sibling, so no other process may get it.
-    pub(super) fn handed_over_to(&self, request: &Request) -> Option<(NodeId, Incarnation)> {
-        self.forwarded_puts.owner_of(request.request_id?).filter(|(_, incarnation)| incarnation.0 != 0)
     }
 
     /// Registers a [`OpKind::Forward`] operation, and sends its request. Returns the operation's tag.
@@ -151,51 +118,22 @@ impl Node {
         tag
     }
 
-    /// Whether all members run a release that deduplicates retried CRDT operations across nodes ([`super::dedup`]).
-    fn owners_dedup(&self) -> bool {
-        self.view.state.level > 0
-    }
-
-    /// Whether any owner can find out if another one has applied the write.
-    fn can_dedup(&self, request: &Request) -> bool {
-        self.owners_dedup() && self.is_typed_write(request) && request.request_id.is_some()
-    }
-
     /// Handles the reply of the owner that a request was forwarded to.
     pub(crate) fn on_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
-        let Some(Op { kind: OpKind::Forward { to, may_have_run, request, .. }, .. }) = self.ops.get(&tag) else {
-            return;
-        };
+        let Some(Op { waiter, kind: OpKind::Forward { to, request, .. }, .. }) = self.ops.get(&tag) else { return };
         match reply {
             _ if *to != from => {}
             reply if self.forwards_linearizable(tag) => self.linearizable_forwarded(step, tag, reply),
-            // The retry wrote nothing, but the first attempt may have.
-            Err(error) if *may_have_run && is_local_failure(&error) => {
-                self.forward_to_next(step, tag, self.can_dedup(request), error);
-            }
-            // Nothing was written, so try another owner.
-            Err(error) if is_local_failure(&error) => {
-                if let Some(id) = request.request_id {
-                    self.forwarded_ops.forget(id);
-                    self.forwarded_puts.forget(id);
+            Err(error) if error.effect() == WriteEffect::NothingHere => {
+                if let Some(id) = request.request_id.filter(|_| !self.ops.unknown_outcomes.contains_key(waiter)) {
+                    self.attempts.refused(id);
                 }
-                self.forward_to_next(step, tag, true, error);
+                let lacks_admission =
+                    error == OpError::NotAdmitted && !request.operation.reads() && self.view.state.regions.exist();
+                self.forward_to_next(step, tag, Some(if lacks_admission { OpError::NoAdmittedOwner } else { error }));
             }
-            reply => self.relay_reply(step, tag, reply),
+            reply => self.finish(step, tag, reply),
         }
-    }
-
-    /// Ends a forwarded request with the owner's reply, unless that would deny an earlier attempt.
-    pub(super) fn relay_reply(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: OpKind::Forward { request, may_have_run, .. }, .. }) = self.ops.get(&tag) else {
-            return impossible();
-        };
-        let reply = reply.map_err(|error| match error {
-            // A data type sees an operation only after the owner has found no earlier attempt.
-            OpError::Type { error: TypeError::Refused(_) } => error,
-            error => prefer_unknown(may_have_run.then(|| self.unknown_outcome(request)), error),
-        });
-        self.finish(step, tag, reply);
     }
 
     /// Forwards a read again after the owner has reconnected, because the reply may have been lost. A write is not
@@ -212,46 +150,36 @@ impl Node {
 
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
-            return impossible();
-        };
         if self.forwards_linearizable(tag) {
             return self.take_over(step, tag, true);
         }
-        let may_retry = (request.operation.reads() || self.can_dedup(request)) && tried.len() < FORWARD_ATTEMPTS_MAX;
-        let unknown = self.unknown_outcome(request);
-        self.forward_to_next(step, tag, may_retry, unknown);
+        let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
+            return impossible();
+        };
+        if (request.operation.reads() || self.has_receipts(request)) && tried.len() < FORWARD_ATTEMPTS_MAX {
+            self.forward_to_next(step, tag, None);
+        } else {
+            self.finish(step, tag, Err(self.unknown_outcome(request)));
+        }
     }
 
-    /// Forwards the request to the next owner after an attempt has ended with `error`. Fails the request if no owner is
-    /// left, or `may_retry` is false. Once an attempt may have been applied, that error is "outcome unknown".
-    fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, may_have_run, .. }, .. }) =
+    /// Forwards a request to the next owner. The last one has sent a `refusal`, or else may have applied the request.
+    fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, refusal: Option<OpError>) {
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { mut request, place, tried, .. }, .. }) =
             self.ops.remove(tag)
         else {
             return impossible();
         };
-        let (writes, was_refused) = (!request.operation.reads(), is_local_failure(&error));
-        let may_have_run = writes && (may_have_run || !was_refused);
-        let error = match error {
-            _ if may_have_run => self.unknown_outcome(&request),
-            OpError::NotAdmitted if writes && self.view.state.regions.exist() => OpError::NoAdmittedOwner,
-            error => error,
-        };
-        let next = may_retry.then(|| self.forward(step, (waiter, deadline), request, place, tried, may_have_run));
-        let error = match next {
-            Some(Ok(())) => return,
+        if refusal.is_none() && !request.operation.reads() {
+            self.note_unknown_outcome(waiter, &request);
+            request.retried = true;
+        }
+        match (self.forward(step, (waiter, deadline), request, place, tried), refusal) {
+            (Ok(()), _) => {}
             // The last owner's reason tells more than the fact that no other owner is left.
-            Some(Err(OpError::NoOwner | OpError::NoAdmittedOwner)) if was_refused => error,
-            Some(Err(other)) if !may_have_run => other,
-            _ => error,
-        };
-        self.reply(step, waiter, Err(error));
-    }
-
-    /// Builds the timeout error for a request whose outcome is unknown. For example, this node forwarded the request to
-    /// an owner and got no reply.
-    pub(crate) fn unknown_outcome(&self, request: &Request) -> OpError {
-        request.unknown_outcome(&self.view.state, self.view.me)
+            (Err(OpError::NoOwner | OpError::NoAdmittedOwner), Some(error)) | (Err(error), _) => {
+                self.reply(step, waiter, Err(error));
+            }
+        }
     }
 }

@@ -10,19 +10,17 @@
 mod attempts;
 mod queue;
 
-use super::forward::is_local_failure;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Incarnation, Key, NodeId, PartitionId};
 use crate::model::impossible::impossible;
-use crate::node::op_table::prefer_unknown;
 use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
 use crate::node::subsystems::proposer::{PaxosTarget, found};
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::Reply;
-use crate::protocol::error::OpError;
+use crate::protocol::error::{OpError, WriteEffect};
 use crate::protocol::message::{Message, PaxosAsk, Tag, Vote, Want};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -41,7 +39,7 @@ const TAKE_OVER_ROUND_TRIPS: u64 = 5;
 #[derive(Debug)]
 pub(crate) struct Peek {
     request: Request,
-    pub(super) key: Key,
+    pub(crate) key: Key,
     pub(super) votes: Votes,
     /// Whether the read has stopped waiting for slow owners.
     is_overdue: bool,
@@ -76,11 +74,10 @@ impl Node {
         if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.proposer.is_running(&key) {
             return self.start_peek(step, client, request, key);
         }
-        self.route_linearizable(step, client, request, key, BTreeSet::new(), false)
+        self.route_linearizable(step, client, request, key, BTreeSet::new())
     }
 
     /// Forwards a request to the first fit owner of `key` that is not in `tried`, or coordinates it here.
-    /// `may_have_run` is true if an owner in `tried` may have applied the request.
     fn route_linearizable(
         &mut self,
         step: &mut Step<'_>,
@@ -88,7 +85,6 @@ impl Node {
         request: Request,
         key: Key,
         mut tried: BTreeSet<NodeId>,
-        may_have_run: bool,
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
         let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
@@ -114,7 +110,7 @@ impl Node {
         let wait_us =
             self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);
         tried.insert(to);
-        let forward = OpKind::Forward { to, request, place, tried, may_have_run };
+        let forward = OpKind::Forward { to, request, place, tried };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
         // A timer that is due at once could pass the request around without end, within one step.
         self.ops.hedges.insert((step.now.mono_us + wait_us.max(1), tag));
@@ -166,21 +162,20 @@ impl Node {
     /// Handles the reply to a linearizable request that this node has forwarded.
     pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         match reply {
-            Err(error) if is_local_failure(&error) => self.take_over(step, tag, false),
-            reply => self.relay_reply(step, tag, reply),
+            Err(error) if error.effect() == WriteEffect::NothingHere => self.take_over(step, tag, false),
+            reply => self.finish(step, tag, reply),
         }
         self.ops.drop_ended_hedges();
     }
 
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
-    /// `may_have_run_there` is false if the first owner has reported that it did nothing.
-    pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run_there: bool) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, tried, may_have_run, .. }, .. }) =
-            self.ops.remove(tag)
+    /// `may_have_run` is false if the first owner has reported that it did nothing.
+    pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run: bool) {
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.remove(tag)
         else {
             return impossible();
         };
-        self.route_again(step, (waiter, deadline), request, tried, may_have_run || may_have_run_there);
+        self.route_again(step, (waiter, deadline), request, tried, may_have_run);
     }
 
     /// Passes the requests of a failed round to a faster proposer. On a busy key, that one would abort all further
@@ -217,11 +212,12 @@ impl Node {
         may_have_run: bool,
     ) {
         let Some(key) = request.operation.key().cloned() else { return impossible() };
-        let may_have_run = may_have_run && !request.operation.reads();
-        request.retried |= may_have_run;
-        let unknown = may_have_run.then(|| self.unknown_outcome(&request));
-        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried, may_have_run) {
-            self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
+        if may_have_run && !request.operation.reads() {
+            self.note_unknown_outcome(waiter, &request);
+            request.retried = true;
+        }
+        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried) {
+            self.reply(step, waiter, Err(error));
         }
     }
 
@@ -312,9 +308,7 @@ impl Node {
         let Some(Op { waiter, deadline, kind: OpKind::Peek(peek), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
-        if let Err(error) =
-            self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, BTreeSet::new(), false)
-        {
+        if let Err(error) = self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, BTreeSet::new()) {
             self.reply(step, waiter, Err(error));
         }
     }

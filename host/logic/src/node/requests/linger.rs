@@ -88,7 +88,7 @@ impl Node {
     /// Marks the request id of a write as "outcome unknown", so that a retry resumes the same write.
     fn remember_unknown(&mut self, tag: Tag) {
         if let Some(Op { kind: OpKind::Write { op, request: Some(request) }, .. }) = self.ops.get(&tag) {
-            self.request_ids.end(*request, op.identity(), &Err(op.timed_out()));
+            self.attempts.end(*request, op.identity(), &Err(op.timed_out()));
         }
     }
 
@@ -139,7 +139,8 @@ impl Node {
         // Store hints only if at least one node acknowledged the write, or if the write timed out. A write that timed
         // out may still have been stored.
         let unacked = op.holders() == 0 && ending != Ending::Deadline;
-        if unacked || op.lacks_dot() || op.owners_needing_hints().next().is_none() {
+        // The hint of a repeated version would be in an epoch that this node has already drained.
+        if unacked || op.lacks_dot() || op.repeated_in.is_some() || op.owners_needing_hints().next().is_none() {
             return;
         }
         let key = op.key.clone();

@@ -2,6 +2,7 @@
 //!
 //! Every request enters in `dispatch`.
 
+mod attempts;
 pub(crate) mod linger;
 pub(crate) mod read_repair;
 pub(crate) mod dedup;
@@ -16,4 +17,3 @@ pub(crate) mod linearizable;
 pub(crate) mod operations;
 pub(crate) mod dispatch;
 pub(crate) mod watch;
-pub(crate) mod restore;

@@ -3,7 +3,6 @@
 use super::linger::Ending;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
-use crate::node::op_table::prefer_unknown;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
@@ -76,7 +75,7 @@ impl Node {
             Some(OpKind::Write { op, .. }) => op.timed_out(),
             Some(OpKind::Read(op)) => op.timed_out(),
             Some(OpKind::List(op)) => op.timed_out(),
-            Some(OpKind::Dedup(op)) => op.timed_out(),
+            Some(OpKind::Dedup(op)) => self.dedup_timed_out(op),
             Some(OpKind::Pack(op)) => self.pack_timed_out(op),
             Some(OpKind::Peek(peek)) => peek.votes.timed_out(false),
             Some(OpKind::Queued(_)) => {
@@ -105,6 +104,7 @@ impl Node {
             // A read that is behind its session asks the same owners again.
             OpKind::Read(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_behind(),
             OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.awaits_plugin(),
+            OpKind::Dedup(op) => op.is_hopeless(&self.view, now_us),
             _ => false,
         };
         if is_hopeless && !self.ops.awaiting_epoch.contains_key(&tag) && !self.waits_for_quorum(op.waiter) {
@@ -151,16 +151,10 @@ impl Node {
     /// owners.
     pub(crate) fn finish(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(op) = self.ops.get(&tag) else { return };
-        let reply = match &op.kind {
-            OpKind::Plugin(plugin) => {
-                reply.map_err(|error| prefer_unknown(self.unknown_if_retry(plugin.request()), error))
-            }
-            _ => reply,
-        };
         if let OpKind::Write { op: write, request: Some(request) } = &op.kind
             && !write.is_allocating_dot()
         {
-            self.request_ids.end(*request, write.identity(), &reply);
+            self.attempts.end(*request, write.identity(), &reply);
         }
         let ending = Ending::of(&reply);
         self.reply(step, op.waiter, reply);
@@ -168,6 +162,8 @@ impl Node {
     }
 
     pub(crate) fn reply(&mut self, step: &mut Step<'_>, waiter: Waiter, reply: Reply) {
+        let unknown = self.ops.unknown_outcomes.remove(&waiter);
+        let reply = reply.map_err(|error| error.after(unknown));
         match waiter {
             Waiter::Client(ticket) => step.out.push(Effect::Reply { ticket, reply }),
             Waiter::Peer { node, tag } => self.send(step, node, Message::Forwarded { tag, reply }),
@@ -180,6 +176,7 @@ impl Node {
             }
             Waiter::Plugin(tag) => self.on_plugin_read(step, tag, reply),
             Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
+            Waiter::Pack { page, record } => self.on_record_confirmed(step, page, record, reply),
             Waiter::Replied => {}
         }
     }

@@ -3,6 +3,8 @@
 //! The owner first compares the partition with N - W other owners. Together they include one of any W owners that have
 //! acknowledged a write. The owner remembers these comparisons, so the backup's further requests need none.
 
+mod confirm;
+
 use crate::cluster::Duty;
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::impossible::impossible;
@@ -34,6 +36,8 @@ const COMPARED_MAX: usize = 16_384;
 pub(crate) struct PackOp {
     pack: Pack,
     stage: PackStage,
+    /// The page that was read, while linearizable reads confirm its records.
+    confirming: Option<confirm::Confirming>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +67,7 @@ struct ComparisonProgress {
 impl Node {
     pub(crate) fn start_pack(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, pack: &Pack) {
         let tag = self.next_tag();
-        let op = PackOp { pack: pack.clone(), stage: PackStage::Compare };
+        let op = PackOp { pack: pack.clone(), stage: PackStage::Compare, confirming: None };
         self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Pack(Box::new(op)) });
         self.advance_pack(step, tag);
     }
@@ -103,6 +107,9 @@ impl Node {
     /// Starts the next comparison for a backup's request, or its read if it needs no more comparisons.
     pub(crate) fn advance_pack(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Pack(op), .. }) = self.ops.get(&tag) else { return };
+        if op.confirming.is_some() {
+            return self.confirm_next_records(step, tag);
+        }
         let (attempt, place @ (_, partition)) = (op.pack.attempt, op.pack.span.place());
         let progress = match self.comparison_progress(&op.pack) {
             _ if op.stage != PackStage::Compare => return,
@@ -185,10 +192,7 @@ impl Node {
         let partition = op.pack.span.partition;
         // This node may have lost the partition during the read, and may have begun to delete its records.
         match self.comparison_progress(&op.pack).map(|_| outcome) {
-            Ok(PackOutcome::Packed(packed)) => {
-                let clock = self.timestamp(step.now, Hlc::ZERO);
-                self.finish(step, tag, Ok(Answer::Packed(Box::new(Packed { clock, ..packed }))));
-            }
+            Ok(PackOutcome::Packed(page)) => self.confirm_page(step, tag, page),
             Ok(PackOutcome::Mismatch) if op.stage == PackStage::Read => self.read_pack(step, tag, PackStage::Recheck),
             Ok(PackOutcome::Mismatch) => {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.start_requested(cx, neighbors, Some(partition)));
@@ -197,6 +201,11 @@ impl Node {
             Ok(PackOutcome::Damaged | PackOutcome::Failed) => self.pack_elsewhere(step, tag, self.damage(partition)),
             Err(error) => self.pack_elsewhere(step, tag, error),
         }
+    }
+
+    fn answer_pack(&mut self, step: &mut Step<'_>, tag: Tag, page: Packed) {
+        let clock = self.timestamp(step.now, Hlc::ZERO);
+        self.finish(step, tag, Ok(Answer::Packed(Box::new(Packed { clock, ..page }))));
     }
 
     /// Passes a backup's request to another owner. It fails with `error` if it was forwarded here, or no owner is left.
@@ -208,7 +217,7 @@ impl Node {
         let request = Request::new(Operation::Pack(Box::new(op.pack)));
         let tried = BTreeSet::from([self.view.me]);
         if matches!(waiter, Waiter::Peer { .. })
-            || self.forward(step, (waiter, deadline), request, place, tried, false).is_err()
+            || self.forward(step, (waiter, deadline), request, place, tried).is_err()
         {
             self.reply(step, waiter, Err(error));
         }

@@ -12,7 +12,7 @@
 
 mod lifetimes;
 
-use super::dedup::DedupResult;
+use super::dedup::{DedupResult, Retried};
 use super::write::{ApplyInput, Update};
 use crate::cluster::{Feature, Keyspace, WhileFailing};
 use crate::coordinator::quorum::QuorumOptions;
@@ -22,7 +22,6 @@ use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::op_table::prefer_unknown;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, States, TypeError};
@@ -148,20 +147,6 @@ impl Node {
         self.start_plugin_op(step, client, request, key, PluginCall::View(query))
     }
 
-    /// Starts the first step of a CRDT update: a quorum read of the key's current state. For a retry, `dedup` tells
-    /// whether a replica has already applied the update.
-    pub(crate) fn read_for_apply(
-        &mut self,
-        step: &mut Step<'_>,
-        client: Client,
-        request: Request,
-        key: Key,
-        action: ApplyAction,
-        dedup: Option<DedupResult>,
-    ) -> Result<(), OpError> {
-        self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, dedup))
-    }
-
     /// Handles the result of a quorum read: passes the versions to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
@@ -180,29 +165,48 @@ impl Node {
             PluginCall::KeepTtl(value) => self.put_keeping_ttl(step, tag, &versions, value.clone()),
             PluginCall::Apply(action, dedup) => {
                 let context = context.unwrap_or_default();
-                let input = ApplyInput { versions, context, dedup: dedup.clone(), began: op.began };
-                self.apply_operation(step, tag, action.clone(), input);
+                let input = ApplyInput { versions, context, began: op.began };
+                self.apply_operation(step, tag, action.clone(), input, dedup.clone());
             }
         }
     }
 
+    /// Starts a write of a data type. If it may be a retry, first asks the owners whether they have applied it.
+    pub(crate) fn start_apply(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: &Request,
+        key: &Key,
+        action: ApplyAction,
+    ) -> Result<(), OpError> {
+        let retry = self.receipt_to_find(step, request, key, &action.input(), step.now.mono_us);
+        let (request, key) = (request.clone(), key.clone());
+        match retry {
+            Some(id) => self.start_dedup(step, client, request, key, Retried::Apply(action), id),
+            None => self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, None)),
+        }
+    }
+
     /// Starts the write of a CRDT operation, once the quorum read has returned the key's current state.
-    fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, action: ApplyAction, input: ApplyInput) {
+    fn apply_operation(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        action: ApplyAction,
+        input: ApplyInput,
+        dedup: Option<DedupResult>,
+    ) {
         let Some(Op { waiter, deadline, kind: OpKind::Plugin(op), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
         let PluginOp { request, key, begun, .. } = op;
         // Check again whether this CRDT operation is a duplicate. If this node stalled during the quorum read, the
         // client may have retried the operation on another node.
-        let retry = self.needs_dedup(step, &request, &key, &action, begun);
-        let started = match retry.filter(|id| input.dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
-            Some(id) => self.start_dedup(step, (waiter, deadline), request, key, action, id),
-            None => {
-                let unknown = self.unknown_if_retry(&request);
-                let update = Update::Apply(action, input);
-                self.start_write(step, (waiter, deadline), &request, &key, update)
-                    .map_err(|e| prefer_unknown(unknown, e))
-            }
+        let retry = self.receipt_to_find(step, &request, &key, &action.input(), begun);
+        let started = match retry.filter(|id| dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
+            Some(id) => self.start_dedup(step, (waiter, deadline), request, key, Retried::Apply(action), id),
+            None => self.start_write(step, (waiter, deadline), &request, &key, Update::Apply(action, input), dedup),
         };
         if let Err(error) = started {
             self.reply(step, waiter, Err(error));
@@ -335,23 +339,6 @@ impl Node {
             _ => self.reject_busy(step, tag),
         }
     }
-
-    /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
-    pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
-        let id = request.request_id.filter(|_| self.is_typed_write(request))?;
-        // A request marked as a retry keeps its original error. Any node deduplicates it, so the client can safely
-        // resend it elsewhere.
-        let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
-        known.then(|| self.unknown_outcome(request))
-    }
-
-    /// Returns this node's role in an earlier attempt of a CRDT operation: forwarder, or coordinator that no longer
-    /// owns the key. `None` in any other case.
-    pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
-        let id = request.request_id.filter(|_| self.is_typed_write(request))?;
-        let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
-        forwarded.or_else(|| (!is_owner && self.request_ids.contains(id)).then_some(EarlierAttempt::Here))
-    }
 }
 
 /// Fails if the keyspace's data type plugin is quarantined: stopped on all nodes after repeated failures.
@@ -360,12 +347,4 @@ pub(crate) fn check_quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
         !keyspace.quarantined || keyspace.kind().while_plugin_fails(Feature::Operation) != WhileFailing::Refused;
     let error = || OpError::Type { error: TypeError::Quarantined(keyspace.resolver.clone()) };
     if usable { Ok(()) } else { Err(error()) }
-}
-
-/// How this node handled an earlier attempt of a retried CRDT operation: it forwarded or coordinated the attempt.
-pub(crate) enum EarlierAttempt {
-    /// This node forwarded an earlier attempt of the retried operation to an owner of the key.
-    Forwarded,
-    /// This node coordinated an earlier attempt of the operation, but has since stopped being an owner of the key.
-    Here,
 }

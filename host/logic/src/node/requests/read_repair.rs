@@ -121,6 +121,7 @@ impl Node {
                         ring_digest,
                         durability,
                         receipt: None,
+                        repeated_in: None,
                     };
                     self.send(step, owner, message);
                 }

@@ -4,20 +4,22 @@
 
 mod sloppy;
 mod remote;
+mod retries;
 
-use super::dedup::DedupResult;
+use super::dedup::{DedupResult, Retried};
 use crate::cluster::{Feature, Keyspace, Nodes, RingDigest};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::quorum::QuorumOptions;
-use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint, touch_fingerprint};
+use crate::coordinator::retry::{Seen, fingerprint, touch_fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::erasure;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::node::shared::clocks::{CheckedTime, ClockReading};
+use crate::node::shared::clocks::CheckedTime;
 use crate::node::shared::context::context;
 use crate::node::shared::jobs::JobFor;
 use crate::node::subsystems::local_store::OwnerWrite;
@@ -45,26 +47,21 @@ pub(crate) enum Update {
     Apply(ApplyAction, ApplyInput),
 }
 
-/// The state to which a CRDT operation is applied, from a quorum read. For a retry, `dedup` says whether a replica has
-/// already applied the operation.
+/// The state to which a CRDT operation is applied, from a quorum read.
 pub(crate) struct ApplyInput {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
-    pub(crate) dedup: Option<DedupResult>,
     /// The epoch in which the request began.
     pub(crate) began: Epoch,
 }
 
 impl ApplyInput {
-    /// Prepares a CRDT operation for the local store. Returns three values:
-    /// - the operation, together with the CRDT states to apply it to,
-    /// - the causal context that the resulting write supersedes,
-    /// - for a retry, its timestamp. Replicas reject older attempts of the same operation.
-    fn apply(self, mut apply: Apply) -> (Apply, Context, Option<Hlc>) {
-        let Self { versions: mut seen, mut context, dedup, .. } = self;
-        let claim = dedup.as_ref().map(|dedup| dedup.claim);
-        if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
-            apply.action = ApplyAction::Rewrite(dot);
+    /// Prepares a CRDT operation for the local store: adds the states to apply it to, and returns the dots that it
+    /// supersedes. `known` is the earlier attempt that an owner has applied, with that owner's record.
+    fn apply(self, mut apply: Apply, known: Option<&(Dot, Record)>) -> (Apply, Context) {
+        let Self { versions: mut seen, mut context, .. } = self;
+        if let Some((dot, record)) = known {
+            apply.action = ApplyAction::Rewrite(*dot);
             // Merge the quorum read with the record of the replica that already applied the operation. Drop the
             // versions that either side has superseded.
             let theirs = record.versions();
@@ -75,7 +72,7 @@ impl ApplyInput {
             seen.extend(new);
             context.unite(&seen_there);
         }
-        (Apply { seen, ..apply }, context, claim)
+        (Apply { seen, ..apply }, context)
     }
 }
 
@@ -87,8 +84,6 @@ struct PreparedWrite {
     superseded: Context,
     apply: Option<Apply>,
     receipt: Option<ReceiptId>,
-    /// The timestamp of a retried CRDT operation. Replicas reject older attempts.
-    claim: Option<Hlc>,
     /// The epoch in which the request began.
     began: Epoch,
     /// Tells a retry from another write with the same request id.
@@ -110,15 +105,55 @@ pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime
 fn owner_write(op: &WriteOp, fresh: bool) -> OwnerWrite {
     let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, op.durability);
     let receipt = op.receipt.map(|(id, _)| id);
-    OwnerWrite { apply: op.apply.clone(), receipt, ordered: op.is_ordered(), restores: op.restores, ..plain }
+    let write =
+        OwnerWrite { apply: op.apply.clone(), receipt, ordered: op.is_ordered(), restores: op.restores, ..plain };
+    match op.repeated_in {
+        Some(epoch) => OwnerWrite { fresh: false, receipt: None, repeated_in: fresh.then_some(epoch), ..write },
+        None => write,
+    }
 }
 
 fn write_message(tag: Tag, write: OwnerWrite, ring_digest: RingDigest) -> Message {
-    let OwnerWrite { key, version, superseded, fresh, ordered, restores, durability, receipt, .. } = write;
-    Message::Write { tag, key, version, superseded, fresh, ordered, restores, ring_digest, durability, receipt }
+    let OwnerWrite { key, version, superseded, fresh, ordered, restores, durability, receipt, repeated_in, .. } = write;
+    Message::Write {
+        tag,
+        key,
+        version,
+        superseded,
+        fresh,
+        ordered,
+        restores,
+        ring_digest,
+        durability,
+        receipt,
+        repeated_in,
+    }
 }
 
 impl Node {
+    /// Starts a put, or a delete if there is no value. If it may be a retry in a causal keyspace, first asks the owners
+    /// whether they have stored it.
+    pub(crate) fn start_put(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: &Request,
+        key: &Key,
+        value: Option<Bytes>,
+    ) -> Result<(), OpError> {
+        let retry = self.put_receipt_input(request, value.as_ref());
+        match retry.and_then(|input| self.receipt_to_find(step, request, key, &input, step.now.mono_us)) {
+            Some(id) => self.start_dedup(step, client, request.clone(), key.clone(), Retried::Put(value), id),
+            None => self.start_write(step, client, request, key, value.map_or(Update::Delete, Update::Put), None),
+        }
+    }
+
+    /// What tells the receipt of a put or a delete from those of others with its request id. `None` if it leaves none.
+    fn put_receipt_input(&self, request: &Request, value: Option<&Bytes>) -> Option<[u8; 8]> {
+        let has_receipt = self.has_receipts(request) && request.restored_dot().is_none();
+        has_receipt.then(|| value_digest(value.map(|value| &value[..])).to_le_bytes())
+    }
+
     /// Creates the version of a write and sends it to the owners. A retry continues its earlier attempt.
     pub(crate) fn start_write(
         &mut self,
@@ -127,23 +162,28 @@ impl Node {
         request: &Request,
         key: &Key,
         update: Update,
+        dedup: Option<DedupResult>,
     ) -> Result<(), OpError> {
         let now = self.check_coordinates(step.now)?;
         let keyspace = self.view.keyspace(key.keyspace)?;
         let policy = keyspace.policy();
         let durability = request.durability.unwrap_or(keyspace.durability);
         let replicas = self.replica_set(step.now.mono_us, key, request.sloppy, QuorumOptions::of(request))?;
-        let needs_own_store = matches!(update, Update::Apply(..)) || policy.causal && request.keeps_ttl;
-        if needs_own_store && !replicas.counted().contains(&self.view.me) {
-            return Err(self.lost_partition(request));
+        if policy.causal && !replicas.counted().contains(&self.view.me) {
+            // This node has lost the key during a quorum read, or during the search for a receipt.
+            return Err(OpError::NoDot { refused: Refused::NotOwner.to_string() });
         }
         let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
-        let PreparedWrite { value, expires_ms, superseded, apply, receipt, claim, began, write_hash } =
-            self.prepare_write(now, request, keyspace, key, update);
+        let known = dedup.as_ref().and_then(|dedup| dedup.known.as_ref());
+        let PreparedWrite { value, expires_ms, superseded, apply, receipt, began, write_hash } =
+            self.prepare_write(now, request, keyspace, key, update, known);
         // The write follows what its session has seen. An operation also follows the states that it builds on.
         let of_session = request.session.as_ref().and_then(|session| session.latest(key));
         let of_states = apply.iter().flat_map(|apply| &apply.seen).map(|state| state.written).max();
-        let version = self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
+        let mut version =
+            self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
+        let restored_dot = request.restored_dot().filter(|_| policy.causal && !policy.typed());
+        version.dot = restored_dot.unwrap_or(version.dot);
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         op.restores = request.origin.restores();
         if let Some(after) = request.backdated_after {
@@ -156,31 +196,27 @@ impl Node {
         op.sloppy = request.sloppy;
         op.options = QuorumOptions::of(request);
         op.apply = apply.map(|apply| Apply { until: Some(deadline), ..apply });
-        op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
+        op.receipt = receipt.map(|id| (id, dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim)));
         op.began = began;
         op.is_operation = matches!(request.operation, Operation::Apply { .. });
         op.has_question = request.question.is_some();
-        // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
-        // leave its id marked.
-        // A backdated write needs no id: each attempt has the same timestamp.
-        let request_id = request.request_id.filter(|_| request.backdated_after.is_none());
-        if let Some(id) = request_id {
-            match if claim.is_some() {
-                self.request_ids.resume(id, write_hash)
-            } else {
-                self.request_ids.begin(id, write_hash)
-            } {
-                Seen::New => {}
-                Seen::Again(earlier) => self.continue_attempt(step.now, &mut op, earlier),
-                Seen::Done(reply) => {
-                    self.reply(step, waiter, reply);
-                    return Ok(());
-                }
-                Seen::InProgress => return Err(OpError::InProgress),
-                Seen::Different => {
-                    let text = "this request id belongs to another write. Nothing was written; choose a new id";
-                    return Err(OpError::Invalid(text.into()));
-                }
+        if let Some(stored) = known.filter(|_| !policy.typed()).and_then(|(_, record)| record.versions().first()) {
+            self.continue_stored(step.now, &mut op, stored)?;
+        }
+        // The request id is marked only after all checks have passed. A backdated or restored version needs none: each
+        // attempt writes the same.
+        let request_id = request.request_id.filter(|_| request.backdated_after.is_none() && restored_dot.is_none());
+        match request_id.map_or(Seen::New, |id| self.attempts.begin(id, write_hash, dedup.is_some())) {
+            Seen::Again(earlier) if known.is_none() => self.continue_attempt(step.now, &mut op, earlier),
+            Seen::New | Seen::Again(_) => {}
+            Seen::Done(reply) => {
+                self.reply(step, waiter, reply);
+                return Ok(());
+            }
+            Seen::InProgress => return Err(OpError::InProgress),
+            Seen::Different => {
+                let text = "this request id belongs to another write. Nothing was written; choose a new id";
+                return Err(OpError::Invalid(text.into()));
             }
         }
         let tag = self.next_tag();
@@ -197,15 +233,16 @@ impl Node {
         keyspace: &Keyspace,
         key: &Key,
         update: Update,
+        known: Option<&(Dot, Record)>,
     ) -> PreparedWrite {
+        let receipt_of = |input: &[u8]| request.request_id.map(|id| ReceiptId::of(id, key, input));
         let plain = |value: Option<Bytes>, expires_ms| PreparedWrite {
             write_hash: fingerprint(key, value.as_ref()),
+            receipt: self.put_receipt_input(request, value.as_ref()).and_then(|input| receipt_of(&input)),
             value,
             expires_ms,
             superseded: request.context.clone().unwrap_or_default(),
             apply: None,
-            receipt: None,
-            claim: None,
             began: self.view.state.epoch,
         };
         match update {
@@ -215,14 +252,13 @@ impl Node {
                 PreparedWrite { write_hash: touch_fingerprint(key), ..plain(None, expiry_ms(request, keyspace, now)) }
             }
             Update::Apply(action, input) => {
-                let receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
+                let receipt = receipt_of(&action.input());
                 let write_hash =
                     fingerprint(key, Some(&action.input())) ^ request.question.as_deref().map_or(0, xxh3_64);
                 let expires_ms = expiry_ms(request, keyspace, now);
                 let began = input.began;
-                let (apply, superseded, claim) = input.apply(self.new_apply(now, request, keyspace, action));
-                let apply = Some(apply);
-                PreparedWrite { value: None, expires_ms, superseded, apply, receipt, claim, began, write_hash }
+                let (apply, superseded) = input.apply(self.new_apply(now, request, keyspace, action), known);
+                PreparedWrite { value: None, expires_ms, superseded, apply: Some(apply), receipt, began, write_hash }
             }
         }
     }
@@ -254,47 +290,11 @@ impl Node {
         }
     }
 
-    /// Builds the error for a causal write that can't continue, because this node stopped owning the key during the
-    /// write's quorum read.
-    fn lost_partition(&self, request: &Request) -> OpError {
-        if request.request_id.is_some_and(|id| self.request_ids.contains(id)) {
-            return self.unknown_outcome(request);
-        }
-        OpError::NoDot { refused: Refused::NotOwner.to_string() }
-    }
-
-    /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
-    /// so that the write takes effect only once.
-    fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
-        let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
-        if op.policy.typed() {
-            if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
-                apply.action = ApplyAction::Rewrite(dot);
-            }
-        } else if op.version.is_touched() {
-            // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
-        } else if op.policy.causal && op.superseded.covers(dot) {
-            // The client reuses a request id, but its causal context covers the version that this id already wrote. So
-            // the client has read that version and now overwrites it. This is a new write, and must not reuse the
-            // earlier dot.
-        } else if self.view.accepts_epoch(epoch) {
-            op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
-            op.supersede_skipped(skipped);
-        } else {
-            // Owners now refuse writes from the first attempt's epoch. So write a new version, with a later timestamp
-            // that wins over the first attempt.
-            let written = self.timestamp(now, written);
-            let dot = if op.policy.causal { dot } else { op.version.dot };
-            op.resume(Version { dot, written, ..op.version.clone() }, false);
-            op.supersede_skipped(skipped);
-        }
-    }
-
     /// Sends a new or restarted write to its owners. A sloppy write also starts its timer for turning to fallback
     /// nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
-        op.ring_digest = self.view.ring_digests.of(op.version.epoch);
+        op.ring_digest = self.view.ring_digests.of(op.repeated_in.unwrap_or(op.version.epoch));
         if op.is_sloppy() {
             self.ops.hedges.insert((step.now.mono_us + self.view.limits.fallback_after_ms * 1_000, tag));
         }
@@ -335,7 +335,7 @@ impl Node {
             return impossible();
         };
         // Since the first attempt, the epoch may have advanced, and this node may have lost the key.
-        let is_resent = only.is_some();
+        let is_resent = only.is_some() || op.repeated_in.is_some();
         let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
@@ -474,7 +474,10 @@ impl Node {
         };
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         let OpKind::Write { op, .. } = &mut taken.kind else { return impossible() };
-        if op.version.is_touched() {
+        if op.repeated_in.is_some() {
+            op.repeated_in = Some(self.view.state.epoch);
+            op.restart(op.version.clone(), replicas);
+        } else if op.version.is_touched() {
             // With a later timestamp, a touch could bring back a replaced value.
             op.restart(op.version.clone().resent_in(&op.key, self.view.state.epoch), replicas);
         } else {

@@ -126,6 +126,11 @@ impl NodeView {
         node == self.me || self.is_linked(node) && self.is_alive(node)
     }
 
+    /// Whether `node` is reachable, and has not fallen silent. That shows long before gossip declares it dead.
+    pub(crate) fn hears(&self, now_us: MonoUs, node: NodeId) -> bool {
+        self.is_reachable(node) && self.peers.get(&node).is_none_or(|peer| peer.is_heard(now_us) != Some(false))
+    }
+
     /// Whether gossip has declared `node` dead, and its stream agrees. No request waits for such a node.
     pub(crate) fn is_away(&self, now_us: MonoUs, node: NodeId) -> bool {
         let is_silent = |peer: &Peer| !peer.is_heard(now_us).unwrap_or(peer.linked);

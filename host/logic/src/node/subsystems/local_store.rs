@@ -44,8 +44,10 @@ pub(crate) struct OwnerWrite {
     pub(crate) base_ballot: Option<Hlc>,
     /// A CRDT update, from which the store computes the value to write ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
-    /// Identifies the CRDT operation that produced the version, to deduplicate retries.
+    /// Identifies the causal write that produced the version, to deduplicate retries.
     pub(crate) receipt: Option<ReceiptId>,
+    /// For a repair that counts towards the quorum of a retry: the coordinator's epoch.
+    pub(crate) repeated_in: Option<Epoch>,
 }
 
 impl OwnerWrite {
@@ -84,7 +86,13 @@ impl OwnerWrite {
             base_ballot: None,
             apply: None,
             receipt: None,
+            repeated_in: None,
         }
+    }
+
+    /// The epoch of the client's request, if the answer counts towards its quorum.
+    pub(crate) fn request_epoch(&self) -> Option<Epoch> {
+        self.repeated_in.or(self.fresh.then_some(self.version.epoch))
     }
 }
 
@@ -138,6 +146,7 @@ pub(crate) fn submit_write(
         base_ballot,
         apply,
         receipt,
+        repeated_in: _,
     } = write;
     // Counter zero means that the local store must allocate the dot. It needs a unique timestamp for that, so pass
     // the one just issued for this write.

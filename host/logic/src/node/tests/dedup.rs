@@ -1,11 +1,15 @@
-//! Tests of deduplication: before an owner applies a retried operation on a data type, it asks the other owners.
+//! Tests of deduplication: before an owner applies a retried write of a causal keyspace, it asks the other owners.
 
+use super::backups::{cluster, put, run};
 use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
 use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, LEVEL, State};
+use crate::coordinator::retry::uuid_v7;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::{Key, NodeId};
+use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
+use crate::node::test_cluster::TestCluster;
 use crate::port::TypeError;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
@@ -15,7 +19,8 @@ use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::protocol::timing::DiskDelay;
-use crate::testing::{TALLIES, done, formed, key, non_owner, version};
+use crate::testing::{CARTS, TALLIES, done, formed, key, non_owner, version};
+use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -221,9 +226,10 @@ fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
     solo.after(5_000);
     solo.set_state(&removed(5_000));
     assert_eq!(retry(&mut solo, 4_900), Some(unknown.clone()));
-    assert_eq!(retry(&mut solo, 6_100), None);
+    assert_eq!(retry(&mut solo, 14_900), Some(unknown.clone()), "the clock of the client may be ten seconds ahead");
+    assert_eq!(retry(&mut solo, 15_100), None);
     solo.after(KEPT_MS);
-    assert_eq!(retry(&mut solo, 4_900 + KEPT_MS), None);
+    assert_eq!(retry(&mut solo, 5_900 + KEPT_MS), None);
     for (left_ms, error) in [(-60_000, Some(unknown)), (-700_000, None)] {
         let mut restarted = Solo::member(1, &removed(left_ms));
         assert_eq!(retry(&mut restarted, 0), error, "{left_ms}");
@@ -292,4 +298,36 @@ fn the_rejection_of_a_data_type_reaches_the_client_after_a_lost_link() {
     let rejection = Err(OpError::Type { error: TypeError::Refused("the tally would overflow".into()) });
     let out = solo.receive(to, Message::Forwarded { tag, reply: rejection });
     assert!(matches!(reply(&out), Some(Err(OpError::Type { error: TypeError::Refused(_) }))), "{out:?}");
+}
+
+/// Sends a put of a causal keyspace to one node, and its retry to another one, after `between`.
+fn siblings_after_retry(between: impl Fn(&mut TestCluster, &Key)) -> Vec<Bytes> {
+    let (mut cluster, cart) = (cluster(&Limits::default()), Key { keyspace: CARTS, ..key("k") });
+    let request = Request { request_id: Some(uuid_v7(cluster.now.wall_ms, 1)), ..put(&cart, "first") };
+    cluster.run(2, request.clone()).unwrap();
+    between(&mut cluster, &cart);
+    run(&mut cluster, Request { retried: true, ..request }).unwrap();
+    let found = run(&mut cluster, Request::new(Operation::Get { key: cart }));
+    let Ok(Answer::Found { versions, .. }) = found else { panic!("{found:?}") };
+    versions.into_iter().filter_map(|version| version.value).collect()
+}
+
+#[test]
+fn the_retry_of_a_causal_put_leaves_no_second_sibling() {
+    assert_eq!(siblings_after_retry(|_, _| ()), ["first"]);
+    assert_eq!(
+        siblings_after_retry(|cluster, _| (1..=3).for_each(|id| cluster.restart(id, &Limits::default()))),
+        ["first"]
+    );
+    assert_eq!(siblings_after_retry(|cluster, _| (0..3).for_each(|_| cluster.apply(&Entry::Advance))), ["first"]);
+}
+
+#[test]
+fn the_retry_of_a_causal_put_brings_back_no_deleted_value() {
+    let delete = |cluster: &mut TestCluster, key: &Key| {
+        let found = run(cluster, Request::new(Operation::Get { key: key.clone() }));
+        let Ok(Answer::Found { context, .. }) = found else { panic!("{found:?}") };
+        run(cluster, Request { context, ..Request::new(Operation::Delete { key: key.clone() }) }).unwrap();
+    };
+    assert_eq!(siblings_after_retry(delete), [""; 0]);
 }

@@ -2,7 +2,8 @@
 
 use super::backups::{cluster, put, run};
 use crate::backup::{Attempt, KeyRestore, Progress, Restored, Undo};
-use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceMode, RestoreMode};
+use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceMode, LEVEL, RestoreMode, UNDO_LEVEL};
+use crate::coordinator::retry::uuid_v7;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -37,7 +38,12 @@ fn open(cluster: &mut TestCluster, keyspace: KeyspaceId) {
 fn begin(cluster: &TestCluster, key: &Key, values: &[Option<&str>], undo: Option<Undo>) -> Progress {
     let mut record = Record::default();
     values.iter().zip(1..).for_each(|(value, at)| record.insert(version(at, 1, Hlc(at), *value)));
-    let attempt = Attempt { undo, wall_ms: cluster.now.wall_ms, repeats_since_ms: None };
+    let attempt = Attempt {
+        undo,
+        wall_ms: cluster.now.wall_ms,
+        repeats_since_ms: None,
+        id: uuid_v7(cluster.now.wall_ms, cluster.delivered as u128),
+    };
     KeyRestore::begin(&cluster.state, &Tallies, key.clone(), &record, attempt).unwrap()
 }
 
@@ -225,7 +231,7 @@ fn an_undo_brings_a_deleted_key_back_and_replaces_a_value_only_on_request() {
 fn a_write_between_the_read_and_the_write_of_an_undo_stays() {
     let mut cluster = cluster(&Limits::default());
     let locks = add_locks(&mut cluster, Hlc::ZERO);
-    for (keyspace, expected) in [(LWW, &["client"][..]), (locks, &["client"]), (CARTS, &["client", "backup"])] {
+    for (keyspace, expected) in [(LWW, &["client"][..]), (locks, &["client"]), (CARTS, &["backup", "client"])] {
         let key = Key { keyspace, ..key("k") };
         let undo = Undo { mode: RestoreMode::Missing, is_dry_run: false };
         let progress = begin(&cluster, &key, &[Some("backup")], Some(undo));
@@ -245,11 +251,17 @@ fn an_undo_never_deletes() {
 }
 
 #[test]
-fn a_later_undo_completes_the_siblings_of_an_interrupted_one_or_says_that_it_cannot_tell() {
+fn a_later_undo_completes_the_siblings_of_an_interrupted_one_or_says_that_an_older_level_cannot_tell() {
     let (cart, siblings) = (Key { keyspace: CARTS, ..key("k") }, ["a", "b", "c"].map(Some));
-    for (steps, expected, count) in [(2, Restored::Partial, 1), (3, Restored::Written, 3), (4, Restored::Unchanged, 3)]
-    {
+    for (level, steps, expected, count) in [
+        (LEVEL, 2, Restored::Written, 3),
+        (LEVEL, 4, Restored::Unchanged, 3),
+        (UNDO_LEVEL, 2, Restored::Partial, 1),
+        (UNDO_LEVEL, 3, Restored::Written, 3),
+    ] {
         let mut cluster = cluster(&Limits::default());
+        cluster.state.level = level;
+        cluster.publish_state();
         let outcomes = [steps, 9].map(|steps| {
             let progress =
                 begin(&cluster, &cart, &siblings, Some(Undo { mode: RestoreMode::Missing, is_dry_run: false }));
@@ -265,4 +277,37 @@ fn an_undo_replaces_the_state_of_a_data_type_even_if_reads_show_no_difference() 
     let modes = [RestoreMode::Missing, RestoreMode::Missing, RestoreMode::Over];
     let outcomes = modes.map(|mode| undo(&mut cluster, &key, mode, false));
     assert_eq!(outcomes, [Restored::Written, Restored::Unchanged, Restored::Replaced]);
+}
+
+/// Begins an undo that replaces all, and returns its first write.
+fn first_write(cluster: &mut TestCluster, key: &Key, values: &[Option<&str>]) -> (Request, Progress) {
+    let progress = begin(cluster, key, values, Some(Undo { mode: RestoreMode::Over, is_dry_run: false }));
+    let Progress::Pending(restore) = advance(cluster, progress, 1) else { panic!("there is nothing to write") };
+    (restore.request(), Progress::Pending(restore))
+}
+
+#[test]
+fn a_late_copy_of_a_restored_sibling_neither_doubles_it_nor_brings_it_back() {
+    let (mut cluster, cart) = (cluster(&Limits::default()), Key { keyspace: CARTS, ..key("k") });
+    let (late, progress) = first_write(&mut cluster, &cart, &[Some("a"), Some("b")]);
+    advance(&mut cluster, progress, 9);
+    cluster.run(2, late.clone()).unwrap();
+    assert_eq!(values(&mut cluster, &cart), ["a", "b"]);
+    let found = run(&mut cluster, Request::new(Operation::Get { key: cart.clone() }));
+    let Ok(Answer::Found { context, .. }) = found else { panic!("{found:?}") };
+    run(&mut cluster, Request { context, ..put(&cart, "client") }).unwrap();
+    cluster.run(3, late).unwrap();
+    assert_eq!(values(&mut cluster, &cart), ["client"]);
+}
+
+#[test]
+fn a_repeated_undo_of_a_data_type_spares_the_operations_after_it() {
+    let (mut cluster, key) = (cluster(&Limits::default()), Key { keyspace: TALLIES, ..key("k") });
+    let (again, progress) = first_write(&mut cluster, &key, &[Some("backup")]);
+    advance(&mut cluster, progress, 9);
+    run(&mut cluster, Request::new(Operation::Apply { key: key.clone(), operation: "later".into() })).unwrap();
+    let view = Request::new(Operation::View { key, query: Bytes::new() });
+    let before = run(&mut cluster, view.clone());
+    cluster.run(2, Request { retried: true, ..again }).unwrap();
+    assert_eq!(run(&mut cluster, view), before);
 }

@@ -212,5 +212,6 @@ pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
         ring_digest,
         durability,
         receipt: None,
+        repeated_in: None,
     }
 }

@@ -85,8 +85,8 @@ pub struct Apply {
     pub keeps_expiry: bool,
     /// The cluster's feature level, which decides what the new version's lineage may hold.
     pub level: u32,
-    /// When a restore has closed the keyspace. All its attempts to replace a value share this cutoff. So an attempt
-    /// that has failed, and spreads later, removes no operation that followed the restore.
+    /// When a restore has closed the keyspace. All its attempts share this cutoff and this birth. So an attempt that
+    /// has failed, and spreads later, removes no operation that followed the restore, and outlives no delete.
     pub closed_at: Option<Hlc>,
     /// The deadline of the client's request. The write may be refused as busy if it can't be applied by then.
     pub until: Option<MonoUs>,

@@ -178,7 +178,7 @@ impl WorkingCopy {
         };
         let digest = value_digest(state.as_deref());
         let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..job.version };
-        let receipt = |id| Receipt { id, dot, written: version.written };
+        let receipt = |id| Receipt { id, dot, written: version.written, epoch: None };
         self.receipts.extend(job.receipt.map(receipt));
         self.count_discarded(&inputs);
         superseded.add_preceding(dot, skipped);
@@ -230,11 +230,14 @@ impl WorkingCopy {
                 // The new state may share its dots with a straddling one, which would hide its content. So this cutoff
                 // does not trim.
                 let trims = lineage.trims && cutoff == lineage.cutoff;
-                let lineage = Lineage { born: cutoff_all.max(cutoff), cutoff, trims, ..lineage };
+                let lineage = Lineage { born: cutoff, cutoff, trims, ..lineage };
                 Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
             }
             ApplyAction::Fill(state) if states.is_empty() => {
-                Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
+                // An expired value with a later birth would count as a part of this one.
+                let closed_at = apply.closed_at.filter(|_| lineage.expired_by == Hlc::ZERO);
+                let born = closed_at.map_or(lineage.born, |closed_at| closed_at.max(lineage.cutoff));
+                Ok(NewContent::state(validated(state)?, Lineage { born, ..lineage }, job.version.expires_ms))
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
@@ -261,17 +264,31 @@ impl WorkingCopy {
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
     }
 
-    /// Answers a coordinator that is retrying a CRDT operation which this replica has already applied. The answer holds
-    /// the operation's dot and the current record.
-    fn dedup(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
-        match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
-            Ok(versions) => {
-                let mut record = Record::default();
-                versions.into_iter().for_each(|version| record.insert(version));
-                WriteOutcome::DedupAnswer(Some((dot, record.with_superseded(&self.superseded))))
+    /// Answers a coordinator that retries a write which this replica has applied: see [`WriteOutcome::DedupAnswer`].
+    fn dedup(
+        &mut self,
+        job: &WriteJob,
+        Receipt { dot, written, epoch, .. }: Receipt,
+        ports: Ports<'_>,
+    ) -> WriteOutcome {
+        let versions = match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
+            Ok(versions) => versions,
+            Err(refused) => return WriteOutcome::Refused(refused),
+        };
+        let record = match epoch {
+            None => Record::of_all(versions).with_superseded(&self.superseded),
+            Some(epoch) => {
+                let superseded =
+                    self.superseded.covers(dot).then(|| Version { dot, written, epoch, ..job.version.clone() });
+                versions
+                    .into_iter()
+                    .find(|version| version.dot == dot)
+                    .or(superseded)
+                    .map(Record::of)
+                    .unwrap_or_default()
             }
-            Err(refused) => WriteOutcome::Refused(refused),
-        }
+        };
+        WriteOutcome::DedupAnswer(Some((dot, record)))
     }
 
     /// Merges the local versions with those from the coordinator's quorum read, as the input of a CRDT write. Omits

@@ -149,11 +149,15 @@ impl WorkingCopy {
         self.discarded += lineage::discarded(versions).filter(is_new).count();
     }
 
-    /// Adds a write's version to the record. For a data type operation, also adds its deduplication entry.
+    /// Adds a write's version to the record. Also adds its receipt, if it has one.
     pub(super) fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         let outcome = self.admit(i, job, dots);
-        if let (Some(id), WriteOutcome::Stored) = (job.receipt, &outcome) {
-            self.receipts.push(Receipt { id, dot: job.version.dot, written: job.version.written });
+        if let Some(id) = job.receipt.filter(|_| outcome.is_stored()) {
+            let Version { mut dot, written, epoch, .. } = job.version;
+            if let WriteOutcome::DotAllocated(allocated) = outcome {
+                dot.counter = allocated.counter;
+            }
+            self.receipts.push(Receipt { id, dot, written, epoch: (!self.policy.typed()).then_some(epoch) });
         }
         outcome
     }

@@ -229,8 +229,12 @@ fn without_a_horizon_only_last_write_wins_keyspaces_are_purged() {
 #[test]
 fn old_receipts_are_removed_without_further_operations() {
     let disk = Disk::default();
-    let receipt =
-        |id| receipt::Receipt { id: receipt::ReceiptId(id), dot: Default::default(), written: Hlc::from_ms(id) };
+    let receipt = |id| receipt::Receipt {
+        id: receipt::ReceiptId(id),
+        dot: Default::default(),
+        written: Hlc::from_ms(id),
+        epoch: None,
+    };
     let receipts: Vec<_> = (1..=2_500).map(receipt).collect();
     disk.apply(receipt::changes(&disk, &receipts), Durability::Os).unwrap();
     let mut next = Some(Bytes::new());

@@ -1,7 +1,6 @@
 use super::*;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::Hlc;
-use crate::replica;
 use crate::testing::{
     FIRST_PLUGIN, FakeResolver, LWW_PLUGIN, TALLIES, TALLY_PLUGIN, Tallies, UNION_PLUGIN, UNIONS, key, version,
 };

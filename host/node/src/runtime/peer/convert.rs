@@ -40,13 +40,14 @@ pub fn to_wire(message: Message) -> PeerMessage {
             ring_digest,
             durability,
             receipt,
+            repeated_in,
         } => {
             let record = Record::of(version).with_superseded(&superseded).encode();
             let sync = durability == Durability::Sync;
             let key = Some(key_to_wire(key));
             let ring_digest = ring_digest.0;
             let receipt = receipt.map(|id| id.0);
-            let direct = wire::Write::default();
+            let direct = wire::Write { repeated_in: repeated_in.map(|epoch| epoch.0), ..wire::Write::default() };
             let write = wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores, ..direct };
             (tag, Body::Write(write))
         }
@@ -165,14 +166,37 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
 }
 
 fn write_from_wire(tag: Tag, write: wire::Write) -> Result<Message, Malformed> {
-    let wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores, relay_to, coordinator } =
-        write;
+    let wire::Write {
+        key,
+        record,
+        fresh,
+        sync,
+        ring_digest,
+        ordered,
+        receipt,
+        restores,
+        relay_to,
+        coordinator,
+        repeated_in,
+    } = write;
     let durability = if sync { Durability::Sync } else { Durability::Os };
     let key = key_from_wire(key)?;
     let (version, superseded) = single_version(&record)?;
     let (ring_digest, receipt) = (RingDigest(ring_digest), receipt.map(ReceiptId));
-    let write =
-        Message::Write { tag, key, version, superseded, fresh, ordered, restores, ring_digest, durability, receipt };
+    let repeated_in = repeated_in.map(Epoch);
+    let write = Message::Write {
+        tag,
+        key,
+        version,
+        superseded,
+        fresh,
+        ordered,
+        restores,
+        ring_digest,
+        durability,
+        receipt,
+        repeated_in,
+    };
     match coordinator.map(NodeId) {
         None if relay_to.is_empty() => Ok(write),
         None => Err(Malformed("a relayed write without its coordinator")),
@@ -350,6 +374,7 @@ mod tests {
                 ring_digest: RingDigest(8),
                 durability: Durability::Sync,
                 receipt: Some(ReceiptId(9)),
+                repeated_in: None,
             },
             Message::Write {
                 tag,
@@ -362,6 +387,7 @@ mod tests {
                 ring_digest: RingDigest::default(),
                 durability: Durability::Os,
                 receipt: None,
+                repeated_in: Some(Epoch(7)),
             },
             Message::StoreHint {
                 tag,

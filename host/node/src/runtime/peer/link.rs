@@ -412,6 +412,7 @@ mod tests {
             ring_digest,
             durability,
             receipt,
+            repeated_in: None,
         }
     }
 

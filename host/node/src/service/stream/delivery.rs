@@ -64,6 +64,7 @@ pub async fn call_with_retries(handle: &Handle, request: &Request, limit: RetryL
     let mut gives_up_at = None;
     loop {
         let mut request = request.clone();
+        request.retried |= gives_up_at.is_some() && request.request_id.is_some();
         if let RetryLimit::Until(deadline) = limit {
             request.deadline_ms = Some((deadline.saturating_duration_since(Instant::now()).as_millis() as u64).max(1));
         }

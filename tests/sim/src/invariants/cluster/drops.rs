@@ -37,10 +37,11 @@ impl Invariant for Drops {
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let state = &sim.log.state;
-        if sim.phase != Phase::Liveness || !sim.plan.faults.has(Fault::Drop) || sim.plan.faults.has(Fault::BitFlip) {
+        if sim.phase != Phase::Liveness || !sim.plan.faults.has(Fault::Drop) {
             return Ok(());
         }
         for machine in sim.present().filter(|machine| state.members.contains_key(&machine.id)) {
+            sim.count_checks(1);
             if let Some(keyspace) = held(machine).into_iter().find(|keyspace| state.is_dropped(*keyspace)) {
                 return Err(format!("{} still holds something of {keyspace}, which was dropped", machine.id));
             }

@@ -32,6 +32,7 @@ impl Invariant for Epochs {
     }
 
     fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
+        sim.count_checks(1);
         let machine = sim.machine(node);
         let known = self.states.entry(machine.applied).or_insert_with(|| Arc::clone(&machine.state));
         if !Arc::ptr_eq(known, &machine.state) && *known != machine.state {

@@ -15,6 +15,7 @@ impl Invariant for SameRing {
     }
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+        sim.count_checks(1);
         let forks = sim.machine(node).node.as_ref().map_or(0, |node| node.stats().forks);
         if forks > 0 {
             Err(format!("{node} got a request from a node with a different ring in the same epoch"))

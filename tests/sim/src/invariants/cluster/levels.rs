@@ -1,6 +1,7 @@
 //! Checks that no member applies a feature level that its release does not support. Such a member would receive data
 //! that it cannot decode.
 
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
@@ -17,9 +18,9 @@ impl Invariant for Levels {
         let machine = sim.machine(node);
         let level = machine.state.level;
         let supported = machine.level;
-        // Do not check members that were declared dead. The cluster enables new features without waiting for dead
-        // members to upgrade.
-        if level > supported && machine.state.has_living(node) {
+        sim.count_checks(1);
+        // The cluster enables new features without waiting for dead members to upgrade.
+        if level > supported && !sim.excuses(Excuse::DeadMember, !machine.state.has_living(node)) {
             return Err(format!("{node} runs a release for level {supported}, and the cluster is at level {level}"));
         }
         Ok(())

@@ -30,6 +30,7 @@ impl Invariant for ReusedNames {
             && sim.log.state.has_living(node)
             && sim.log.state.keyspace(TEMP_KEYSPACE).is_some_and(|(id, _)| id > key.keyspace)
         {
+            sim.count_checks(1);
             self.misdirected.insert(*ticket, key.keyspace);
         }
         Ok(())

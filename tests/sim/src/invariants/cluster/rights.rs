@@ -158,6 +158,7 @@ impl Invariant for Rights {
         if !sim.plan.faults.has(Fault::Access) || machine.applied == 0 {
             return Ok(());
         }
+        sim.count_checks(1);
         self.replay(sim)?;
         let model = &self.models[machine.applied - 1];
         for credential in self.credentials() {

@@ -132,6 +132,7 @@ impl Validators {
     fn check_reply(&mut self, sim: &SimState, node: NodeId, sender: Sender, reply: &Reply) -> Verdict {
         let machine = sim.machine(node);
         for Put { item, value, .. } in self.open.remove(&(machine.boot_id, sender)).unwrap_or_default() {
+            sim.count_checks(1);
             let reply = if let Ok(Answer::Batch { replies }) = reply { &replies[item] } else { reply };
             let verdict = self.fates.entry(value).or_default().replied(sim, machine, sender, reply);
             verdict.map_err(|why| format!("{node} answers the put of {value} with {reply:?}, but {why}"))?;

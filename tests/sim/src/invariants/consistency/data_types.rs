@@ -49,6 +49,7 @@ impl Invariant for DataTypes {
         if !sim.plan.workload.is_typed() {
             return Ok(());
         }
+        sim.count_history(&sim.history.events);
         match sim.histories(&sim.history.events).iter().flat_map(|events| violations(events, &sim.expiries())).next() {
             Some((view, why)) => Err(format!("of {:?}: {why} in {view:?}", sim.keys[view.key])),
             None => Ok(()),

@@ -70,6 +70,7 @@ impl Invariant for Erasure {
                 _ => {}
             }
         }
+        sim.count_history(&events);
         match sim.histories(&events).iter().find_map(|events| wrong_read(rule, events, &sim.expiries())) {
             Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),

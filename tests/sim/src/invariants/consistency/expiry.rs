@@ -1,6 +1,7 @@
 //! Checks the lifetimes that reads show.
 //!
-//! - No read returns a value after it has expired by the clocks of all nodes.
+//! - No read returns a value after it has expired by the clocks of all nodes. An operation of a data type lasts until
+//!   the latest expiry that it or a later operation has set.
 //! - After a touch was acknowledged, its value never shows a lifetime from before that touch.
 //! - In a linearizable keyspace, each value has exactly the expiry that its write has set or kept.
 //!
@@ -12,7 +13,7 @@ use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::by_value;
 use mks_logic::model::id::NodeId;
-use mks_logic::model::version::Timestamp;
+use mks_logic::model::version::{Timestamp, Version};
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::job::WriteJob;
 use std::collections::BTreeSet;
@@ -49,6 +50,15 @@ impl Invariant for Expiry {
         let touches = &sim.history.touches;
         for (at, key, reply) in &replied.parts {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
+            let expired_us =
+                |version: &Version| Some(version.expires_ms).filter(|at| *at > 0).map(|at| sim.expiry(at).latest);
+            sim.count_checks(versions.iter().filter_map(expired_us).count());
+            if let Some(version) = versions
+                .iter()
+                .find(|version| expired_us(version).is_some_and(|at_us| at_us < sim.history.events[*at].began))
+            {
+                return Err(format!("{} shows {version:?}, which has expired", replied.node));
+            }
             let Some(version) = versions.iter().max_by_key(|version| version.timestamp()) else { continue };
             let shown = version.expires_ms.checked_sub(TOUCHED_MS).map(|number| &touches[number as usize]);
             let Event { began, home, .. } = sim.history.events[*at];
@@ -78,9 +88,11 @@ impl Invariant for Expiry {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // The check that reads return no expired values does not apply to CRDT keyspaces. There, a later operation can
-        // postpone the expiry of the data that earlier operations wrote. `erasure` has its own check.
-        if sim.plan.workload.is_typed() || sim.plan.rule.is_some() {
+        if sim.plan.workload.is_typed() {
+            return sim.histories(&sim.history.events).iter().try_for_each(|events| check_operations(sim, events));
+        }
+        // `erasure` has its own check.
+        if sim.plan.rule.is_some() {
             return Ok(());
         }
         let mut expiries = by_value(&sim.history.events, &sim.expiries());
@@ -94,4 +106,28 @@ impl Invariant for Expiry {
         }
         Ok(())
     }
+}
+
+/// Checks that no view shows an operation after the lifetimes of that operation and of all later ones have ended.
+fn check_operations(sim: &SimState, events: &[Event]) -> Verdict {
+    let expiries = sim.expiries();
+    for (at, add) in events.iter().enumerate().filter(|(at, _)| expiries.contains_key(at)) {
+        let Action::Write(value @ Some(_)) = add.action else { continue };
+        // A sloppy operation may have missed an earlier one, whose state then keeps its own lifetime.
+        let has_seen = |other: &Event| {
+            other.ended_before(add.began) && !sim.history.excuses.contains_key(&at) && add.ended.is_some()
+        };
+        let renews = |read: &Event, (at, other): (usize, &Event)| {
+            let lasts = expiries.get(&at).is_none_or(|expiry| expiry.latest >= read.began);
+            let is_operation = matches!(other.action, Action::Write(Some(_))) || !other.observed.is_empty();
+            other.key == add.key && is_operation && lasts && Some(other.began) < read.ended && !has_seen(other)
+        };
+        for read in events.iter().filter(|read| matches!(&read.action, Action::Read(shown) if shown.contains(&value))) {
+            sim.count_checks(1);
+            if read.ended.is_some() && !events.iter().enumerate().any(|other| renews(read, other)) {
+                return Err(format!("of {:?}, {read:?} returns {add:?}, which has expired", sim.keys[read.key]));
+            }
+        }
+    }
+    Ok(())
 }

@@ -12,7 +12,6 @@ use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::{Phase, SimState};
 use mks_logic::model::id::Key;
-use mks_logic::model::limits::Limits;
 use mks_logic::model::record::Record;
 use std::collections::BTreeSet;
 
@@ -28,6 +27,7 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
+        sim.count_history(&sim.history.events);
         let histories = sim.histories(&sim.history.events);
         if let Some((read, why)) = histories.iter().find_map(|events| wrong_read(sim, events)) {
             return Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key]));
@@ -39,9 +39,7 @@ impl Invariant for Joins {
         let everywhere: Vec<Event> = sim.history.events.iter().map(survives).collect();
         for (at, key) in sim.keys.iter().enumerate() {
             let events: Vec<&Event> = everywhere.iter().filter(|event| event.key == at).collect();
-            // Do not compare the replicas in runs with very short disk queues. A full queue also rejects anti-entropy
-            // work, so the replicas may not converge.
-            if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
+            if sim.phase == Phase::Liveness {
                 equal(sim, key, &events)?;
             }
         }

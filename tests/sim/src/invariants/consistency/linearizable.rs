@@ -3,9 +3,12 @@
 //! - The operations on each key are linearizable, with unknown outcomes and expiry.
 //! - A value keeps its revision, and a write gets a higher revision than all that were seen before it began.
 //! - No read returns a value that has expired on all clocks.
+//! - Ranges and scans are not linearizable, but each of their keys passes as a quorum read.
 
 pub(crate) mod ids;
 
+use super::{data_types, visibility};
+use crate::excuse::Excuse;
 use crate::history::register::{Call, Expect, Value, check};
 use crate::history::{RegisterEvent, ShownState};
 use crate::invariants::{Invariant, Verdict};
@@ -35,6 +38,9 @@ impl Invariant for Linearizable {
         for (at, key) in sim.keys.iter().enumerate() {
             let of_key = sim.history.registers.iter().filter(|event| event.key == at && !event.is_void);
             let events: Vec<&RegisterEvent> = of_key.collect();
+            for event in &events {
+                sim.count_checks(usize::from(!sim.excuses(Excuse::Unacknowledged, event.call.ended.is_none())));
+            }
             let expiring = events.iter().filter(|event| event.expires_ms > 0);
             let expiries: BTreeMap<_, _> =
                 expiring.filter_map(|event| Some((event.call.writes??, sim.expiry(event.expires_ms)))).collect();
@@ -52,8 +58,20 @@ impl Invariant for Linearizable {
                 .and_then(|()| check(&calls, &earliest))
                 .map_err(|why| format!("{key:?}: {why}"))?;
         }
-        Ok(())
+        check_ranges(sim)
     }
+}
+
+fn check_ranges(sim: &SimState) -> Verdict {
+    let (mut events, expiries) = sim.all_writes(true);
+    events.extend(sim.history.range_reads.iter().cloned());
+    sim.count_checks(sim.history.range_reads.len());
+    let wrong = if sim.plan.is_typed() {
+        data_types::violations(&events, &expiries).into_iter().next().map(|(read, _)| read)
+    } else {
+        visibility::violations(&events, &expiries, 0).into_iter().next()
+    };
+    wrong.map_or(Ok(()), |read| Err(format!("of {:?}, nothing explains the range {read:?}", sim.keys[read.key])))
 }
 
 /// Translates the requests for one key into operations on a register. A failed condition becomes a read.

@@ -6,18 +6,11 @@
 use crate::history::Action;
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::{Phase, SimState};
-use mks_logic::model::limits::Limits;
 use mks_logic::protocol::answer::Answer;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct Merging;
-
-/// Whether reads in this run must return merged values. False in runs with short disk queues, because a read skips the
-/// resolver if the queue is full.
-fn applies(sim: &SimState) -> bool {
-    sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
-}
 
 impl Invariant for Merging {
     fn name(&self) -> &'static str {
@@ -25,7 +18,7 @@ impl Invariant for Merging {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        if !applies(sim) || sim.phase != Phase::Liveness {
+        if !sim.plan.workload.is_merged() || sim.phase != Phase::Liveness {
             return Ok(());
         }
         for (_, key, reply) in &replied.parts {
@@ -39,13 +32,14 @@ impl Invariant for Merging {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        if !applies(sim) {
+        if !sim.plan.workload.is_merged() {
             return Ok(());
         }
         let mut shown: BTreeMap<usize, &Vec<Option<u64>>> = BTreeMap::new();
         let last = sim.history.events.iter().filter(|event| event.began >= sim.final_reads_us);
         for event in last.filter(|event| event.ended.is_some()) {
             let Action::Read(seen) = &event.action else { continue };
+            sim.count_checks(1);
             let first = shown.entry(event.key).or_insert(seen);
             if *first != seen {
                 return Err(format!("of {:?}, one node shows {first:?}, and one {seen:?}", sim.keys[event.key]));

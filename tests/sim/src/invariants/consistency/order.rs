@@ -4,9 +4,10 @@
 //! The check skips:
 //! - Causal keyspaces, where timestamps do not order writes.
 //! - Touches, which repeat the value of another write.
-//! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
+//! - Writes during a move of their partition or an epoch change, which are resent with a new timestamp.
 
 use crate::clients::number;
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use mks_logic::model::id::{Epoch, Key, NodeId, RegionId};
@@ -35,6 +36,9 @@ struct Attempt {
     number: u64,
     written: Hlc,
     epoch: Epoch,
+    /// The owners that the coordinator knew.
+    owners: Vec<NodeId>,
+    is_moving: bool,
     holders: BTreeSet<NodeId>,
     /// The regions of the owners that got the attempt as a client's write.
     regions: BTreeSet<RegionId>,
@@ -68,17 +72,30 @@ impl Order {
         let Version { written, epoch, .. } = *version;
         self.count += 1;
         let number = self.count;
-        let fresh = || Attempt { number, written, epoch, holders: BTreeSet::new(), regions: BTreeSet::new() };
+        let state = &sim.machine(node).state;
+        let owners = state.owners_of(key.place(state.partition_bits).partition, key.keyspace);
+        let is_moving = owners.next.is_some();
+        let fresh = || Attempt {
+            number,
+            written,
+            epoch,
+            owners: owners.all().into_vec(),
+            is_moving,
+            holders: BTreeSet::new(),
+            regions: BTreeSet::new(),
+        };
         let attempt = self.attempts.entry(write).or_insert_with(fresh);
         if attempt.written != written {
             let before = std::mem::replace(attempt, fresh());
-            if before.epoch == epoch && is_majority(sim, key, &before) {
+            let is_ordered = before.epoch == epoch && !before.is_moving && !is_moving && is_majority(sim, &before);
+            if !sim.excuses(Excuse::NewTimestamp, !is_ordered) {
                 return Err(format!(
                     "{:?} held {value:?} of {key:?} with the timestamp {:?}, and {node} gives it {written:?}",
                     before.holders, before.written
                 ));
             }
         }
+        sim.count_checks(1);
         attempt.regions.insert(sim.plan.region_of(to));
         self.sent.insert((node, ack_id), (write, attempt.number));
         self.running.entry(node).or_default().insert(write);
@@ -101,7 +118,7 @@ impl Order {
         running.retain(|write @ &(_, _, at, _)| {
             let (key, attempt) = (&sim.keys[at], &self.attempts[write]);
             let has_ended = !process.is_writing(key, attempt.written);
-            if has_ended && !is_majority(sim, key, attempt) {
+            if has_ended && !is_majority(sim, attempt) {
                 self.attempts.remove(write);
             }
             !has_ended
@@ -109,16 +126,15 @@ impl Order {
     }
 }
 
-fn is_majority(sim: &SimState, key: &Key, attempt: &Attempt) -> bool {
-    let owners = sim.owners(key);
+fn is_majority(sim: &SimState, attempt: &Attempt) -> bool {
     attempt.regions.iter().any(|region| {
-        let there = || owners.iter().filter(|owner| sim.plan.region_of(**owner) == *region);
+        let there = || attempt.owners.iter().filter(|owner| sim.plan.region_of(**owner) == *region);
         2 * there().filter(|owner| attempt.holders.contains(owner)).count() > there().count()
     })
 }
 
 fn applies(sim: &SimState) -> bool {
-    !sim.plan.workload.is_causal() && !sim.plan.moves()
+    !sim.plan.workload.is_causal()
 }
 
 impl Invariant for Order {
@@ -129,7 +145,9 @@ impl Invariant for Order {
     fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
         if applies(sim) {
             match input {
-                Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Stored }, .. } => {
+                Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Stored }, .. }
+                    if sim.machine(node).state.has_living(*from) =>
+                {
                     self.record_ack(node, AckId::Peer(*tag), *from);
                 }
                 Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Stored), .. }) => {

@@ -17,6 +17,7 @@ impl Invariant for Phantoms {
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         for (_, key, reply) in &replied.parts {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
+            sim.count_checks(1);
             let mut shown = versions.iter().filter_map(|v| v.value.as_ref()).flat_map(|value| numbers(value));
             if let Some(value) = shown.find(|value| !sim.history.attempted.contains(&(*key, *value))) {
                 return Err(format!("{} shows {value}, which no client wrote to {:?}", replied.node, sim.keys[*key]));

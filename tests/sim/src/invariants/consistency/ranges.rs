@@ -17,13 +17,14 @@ impl Invariant for Ranges {
         "ranges"
     }
 
-    fn replied(&mut self, _sim: &SimState, replied: &Replied<'_>) -> Verdict {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let operation = replied.pending.map(|pending| &pending.request.operation);
         let (Some(Operation::List(listing)), Ok(Answer::Listed { found, count, rest, .. })) =
             (operation, replied.reply)
         else {
             return Ok(());
         };
+        sim.count_checks(1);
         check_page(listing, found, *count, rest.as_ref())
     }
 }

@@ -2,6 +2,7 @@
 //! replicas to return a version that tombstone GC has purged.
 
 use crate::clients::numbers;
+use crate::excuse::Excuse;
 use crate::history::SessionRead;
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
@@ -21,8 +22,11 @@ impl Invariant for Sessions {
         // A read must not return an older version than the client has already seen. The exception is a version old
         // enough for tombstone GC to have purged it.
         let below_watermark = read.promised <= sim.log.state.watermark(read.key.place(PARTITION_BITS).partition).clock;
+        sim.count_checks(1);
         match reply {
-            Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {
+            Ok(Answer::Found { latest, .. })
+                if *latest < read.promised && !sim.excuses(Excuse::Purged, below_watermark) =>
+            {
                 Err(format!("{read:?} goes back to {latest:?}"))
             }
             Ok(Answer::Viewed { answer }) => {

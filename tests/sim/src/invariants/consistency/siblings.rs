@@ -25,6 +25,7 @@ impl Invariant for Siblings {
         if !sim.plan.workload.is_causal() || sim.plan.workload.is_typed() {
             return Ok(());
         }
+        sim.count_history(&sim.history.events);
         match sim.histories(&sim.history.events).iter().flat_map(|events| violations(events, &sim.expiries())).next() {
             Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),

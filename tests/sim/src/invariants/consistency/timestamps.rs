@@ -5,6 +5,7 @@
 //!
 //! Writes that needed hints to reach W are exempt. They reached no quorum of owners, so only clocks order them.
 
+use crate::excuse::Excuse;
 use crate::fault::Fault;
 use crate::history::ALL_REGIONS;
 use crate::invariants::{Invariant, Replied, Verdict};
@@ -54,13 +55,14 @@ impl Invariant for Timestamps {
             let disk = &sim.machine(node).disk;
             // Skip corrupted records and records of dropped keyspaces. Such records lose versions, so their timestamps
             // may decrease.
-            if disk.was_corrupted(&key) || sim.log.state.is_dropped(job.key.keyspace) {
+            if sim.excuses(Excuse::DamagedCopy, disk.was_corrupted(&key)) || sim.log.state.is_dropped(job.key.keyspace)
+            {
                 continue;
             }
             let latest = disk.synced_record(&key).latest().unwrap_or_default();
             let known = self.synced.entry((node, key)).or_default();
             let position = sim.keys.iter().position(|key| *key == job.key);
-            if latest < *known && !position.is_some_and(|at| sim.is_purged(at, *known)) {
+            if latest < *known && !sim.excuses(Excuse::Purged, position.is_some_and(|at| sim.is_purged(at, *known))) {
                 return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.key));
             }
             *known = latest;
@@ -73,7 +75,11 @@ impl Invariant for Timestamps {
             return Ok(());
         }
         for (at, key, reply) in &replied.parts {
-            let Ok(Answer::Written { written, hints: 0, .. }) = reply else { continue };
+            let Ok(Answer::Written { written, hints, .. }) = reply else { continue };
+            if sim.excuses(Excuse::Sloppy, *hints > 0) {
+                continue;
+            }
+            sim.count_checks(1);
             let event = &sim.history.events[*at];
             let by_home = self.acked.entry(*key).or_default();
             let before =

@@ -4,6 +4,7 @@
 //! An unacknowledged write may take effect at any time after it began, or never. Values are unique, so a read
 //! identifies its write, and the check takes O(n log n).
 
+use crate::excuse::Excuse;
 use crate::fault::Fault;
 use crate::history::{Action, Event, TimeUs};
 use crate::invariants::{Invariant, Verdict};
@@ -23,6 +24,10 @@ impl Invariant for Visibility {
         // The other kinds of keyspaces have their own invariants.
         if !sim.plan.last_write_wins() || sim.plan.paxos.is_some() {
             return Ok(());
+        }
+        sim.count_history(&sim.history.events);
+        for event in &sim.history.events {
+            sim.excuses(Excuse::ResolverFails, matches!(&event.action, Action::Read(shown) if shown.len() > 1));
         }
         let histories = sim.histories(&sim.history.events);
         match histories.iter().flat_map(|events| violations(events, &sim.expiries(), siblings_until(sim))).next() {

@@ -3,8 +3,9 @@
 //! - The timestamps that one replica sends to a client for a key never decrease, unless the replica restarts.
 //! - Every client catches up after the faults end.
 
-use crate::fault::Fault;
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
+use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::model::time::Hlc;
@@ -22,14 +23,14 @@ impl Invariant for Watched {
     }
 
     fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {
-        // Skip runs with disk corruption. Corruption can destroy the only copy of an unacknowledged write, and the
-        // key's timestamp then decreases.
-        let is_ordered = sim.plan.last_write_wins() && !sim.plan.faults.has(Fault::BitFlip);
-        let Some(source) = polled.cursor.source.filter(|_| is_ordered) else { return Ok(()) };
+        let Some(source) = polled.cursor.source.filter(|_| sim.plan.last_write_wins()) else { return Ok(()) };
         for change in &polled.changes {
             let Some(written) = change.versions.iter().map(|version| version.written).max() else { continue };
             let before = self.0.insert((watcher, source.node, source.incarnation, change.key.clone()), written);
-            if before > Some(written) {
+            sim.count_checks(1);
+            // Damage can destroy the only copy of an unacknowledged write, and the key's timestamp then decreases.
+            let was_damaged = || sim.machine(source.node).disk.was_corrupted(&change.key.engine_key(PARTITION_BITS));
+            if before > Some(written) && !sim.excuses(Excuse::DamagedCopy, was_damaged()) {
                 return Err(format!("watcher {watcher} gets {change:?} from {source:?} after {before:?}"));
             }
         }

@@ -1,7 +1,8 @@
 //! Checks backups, and what a second cluster shows after the restore of one.
 //!
 //! - A backup passes as a quorum read of every key that lasts as long as the backup. So it has each write that was
-//!   acknowledged before it began, or a later one. It has no deleted value, and no value that no client wrote.
+//!   acknowledged before it began, or a later one. It has no deleted value, no value that no client wrote,
+//!   and no linearizable write whose condition has failed.
 //! - After a restore, each key shows the values of the backup, or its earlier values if the mode says so.
 //! - A delete that wins against later writes still does after a restore.
 //! - An undo of absent keys never replaces the value that a client writes meanwhile.
@@ -13,7 +14,7 @@
 
 use crate::clients::numbers;
 use crate::history::backups::Backup;
-use crate::history::{ALL_REGIONS, Action, Event, Observed, RegisterEvent, ShownState};
+use crate::history::{ALL_REGIONS, Action, Event, Observed, ShownState};
 use crate::invariants::consistency::{data_types, erasure, joins, siblings, visibility};
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::data_types as types;
@@ -52,7 +53,8 @@ impl Invariant for Backups {
         if let Some((key, _)) = backup.records().find(|(key, _)| !left.remove(key)) {
             return Err(format!("the backup has {key:?} twice, or no client wrote that key"));
         }
-        let (mut events, expiries) = writes(sim);
+        let (mut events, expiries) = sim.all_writes(false);
+        sim.count_checks(sim.keys.len());
         let began = backup.began;
         let ended = backup.ended;
         for (at, key) in sim.keys.iter().enumerate() {
@@ -103,37 +105,9 @@ fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Eve
     }
 }
 
-/// Returns the writes of all clients so far, and their expiries.
-///
-/// A write of a linearizable keyspace whose condition has failed counts as unacknowledged. An earlier round may have
-/// left its value on a minority of the owners, where a backup can find it.
-fn writes(sim: &SimState) -> (Vec<Event>, Expiries) {
-    let mut events = Vec::new();
-    let mut expiries = Expiries::new();
-    let mut add = |event: Event, expires_ms: u64| {
-        expiries.extend((expires_ms > 0).then(|| (events.len(), sim.expiry(expires_ms))));
-        events.push(event);
-    };
-    for (at, event) in sim.history.events.iter().enumerate() {
-        if matches!(event.action, Action::Write(_)) {
-            add(event.clone(), sim.history.expiries.get(&at).copied().unwrap_or(0));
-        }
-    }
-    for RegisterEvent { key, call, seen, expires_ms, is_void, .. } in &sim.history.registers {
-        let Some(value) = call.writes.filter(|_| !is_void) else { continue };
-        let action = Action::Write(value);
-        let ended = call.ended.filter(|_| seen.is_none());
-        add(
-            Event { key: *key, action, began: call.began, ended, observed: Observed::new(), home: ALL_REGIONS },
-            *expires_ms,
-        );
-    }
-    (events, expiries)
-}
-
 /// Counts the writes that began before a backup: those that bind it, and those that it may lack.
 pub(crate) fn writes_before(sim: &SimState, backup: &Backup) -> (usize, usize) {
-    let earlier: Vec<Event> = writes(sim).0.into_iter().filter(|write| write.began < backup.began).collect();
+    let earlier: Vec<Event> = sim.all_writes(false).0.into_iter().filter(|write| write.began < backup.began).collect();
     let binding = earlier.iter().filter(|write| write.ended.is_some_and(|ended| ended < backup.began)).count();
     (binding, earlier.len() - binding)
 }
@@ -223,8 +197,6 @@ pub(crate) struct RestoredKey<'a> {
     pub(crate) is_undo: bool,
     /// The value that a client wrote during the undo.
     pub(crate) raced: Option<u64>,
-    /// Whether a write of the restore had an unknown outcome. A causal key may then have a value twice.
-    pub(crate) is_disturbed: bool,
     /// The lowest wall clock during the restore, the lowest one during the reads, and the highest one so far.
     pub(crate) walls_ms: [u64; 3],
     /// The first read after the restore.
@@ -269,7 +241,7 @@ impl RestoredKey<'_> {
             "the restore has left wrong values"
         } else if is_dead && has_delete && !self.is_undo && self.after.is_some() {
             "a delete no longer wins against a later write"
-        } else if has_twice && !(self.is_disturbed && plan.workload.is_causal() && !plan.is_typed()) {
+        } else if has_twice {
             "a value is there twice"
         } else if is_too_low(next_revision) || is_too_low(self.revision) && !is_kept {
             "a revision has gone back"

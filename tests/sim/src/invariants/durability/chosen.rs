@@ -25,6 +25,7 @@ impl ChosenValues {
         let Some((revision, ballot)) = self.seen.get(key).filter(|_| sim.log.state.has_living(node)) else {
             return Ok(());
         };
+        sim.count_checks(1);
         let record = sim.machine(node).disk.record(&key.engine_key(PARTITION_BITS));
         let forks = |version: &&Version| {
             version.written > *ballot && version.trail.as_ref().is_some_and(|trail| !trail.may_include(*revision))

@@ -25,6 +25,7 @@ impl Invariant for Dots {
         let causal = sim.plan.workload.is_causal();
         let ours = |(_, version, _): &(&Key, &Version, bool)| version.dot.node == node && version.dot.counter > 0;
         for (key, version, _) in effects.iter().filter_map(write_of).filter(ours) {
+            sim.count_checks(1);
             let seen = (if causal { Hlc::ZERO } else { version.written }, version.digest);
             let known = *self.known.entry((version.dot, causal.then(|| key.clone()))).or_insert(seen);
             if known != seen {

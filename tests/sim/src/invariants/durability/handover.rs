@@ -3,32 +3,30 @@
 //! This includes sloppy writes that reached no owner: the fallback nodes must have delivered their hints despite any
 //! crashes.
 
+use crate::excuse::Excuse;
 use crate::history::ALL_REGIONS;
-use crate::invariants::{Invariant, Replied, Verdict, covers_write};
+use crate::invariants::{Invariant, Replied, StateDots, Verdict, acknowledgement, covers_write};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{NodeId, RegionId};
-use mks_logic::model::limits::Limits;
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
-use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::event::Effect;
 
 #[derive(Debug)]
 struct Acked {
     key: usize,
     written: Hlc,
-    acks: u8,
     context: Option<Context>,
     home: RegionId,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    /// For each acknowledged write: the key index, the timestamp, the number of acknowledging owners, and the causal
-    /// context.
     acked: Vec<Acked>,
+    states: StateDots,
 }
 
 impl Invariant for Handover {
@@ -36,18 +34,24 @@ impl Invariant for Handover {
         "handover"
     }
 
+    fn after_step(&mut self, sim: &SimState, _node: NodeId, effects: &[Effect]) -> Verdict {
+        self.states.note(sim, effects);
+        Ok(())
+    }
+
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        let Some(pending) = replied.pending.filter(|_| !sim.plan.workload.is_typed()) else { return Ok(()) };
+        let Some(pending) = replied.pending else { return Ok(()) };
         let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
-        if synced || !sim.plan.loses_power() {
-            let written = |(at, key, reply): &(usize, usize, _)| match reply {
-                Ok(Answer::Written { written, acks, context, .. }) => {
-                    let home = sim.history.events[*at].home;
-                    Some(Acked { key: *key, written: *written, acks: *acks, context: context.clone(), home })
-                }
-                _ => None,
-            };
-            self.acked.extend(replied.parts.iter().filter_map(written));
+        for (at, key, reply) in &replied.parts {
+            let Some((written, _, _, context)) = acknowledgement(reply) else { continue };
+            if !sim.excuses(Excuse::Unsynced, !synced && sim.plan.loses_power()) {
+                self.acked.push(Acked {
+                    key: *key,
+                    written,
+                    context: context.cloned(),
+                    home: sim.history.events[*at].home,
+                });
+            }
         }
         Ok(())
     }
@@ -61,22 +65,20 @@ impl Invariant for Handover {
     }
 
     fn recovered(&mut self, sim: &SimState) -> Verdict {
-        // Runs with very short disk queues may leave a hint undelivered, because an overloaded replica can refuse the
-        // hint repeatedly.
-        let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
-        for Acked { key, written, acks, context, home } in &self.acked {
-            // Do not check a write if it was deleted and GC has since purged the tombstone. No replica has to store it.
-            if sim.is_purged(*key, *written) || !sim.binds(*home, ALL_REGIONS) {
+        for Acked { key, written, context, home } in &self.acked {
+            if sim.excuses(Excuse::Purged, sim.is_purged(*key, *written))
+                || sim.excuses(Excuse::LostRegion, !sim.binds(*home, ALL_REGIONS))
+            {
                 continue;
             }
+            sim.count_checks(1);
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |owner: &NodeId| {
                 let record = sim.machine(*owner).disk.record(&engine_key);
-                covers_write(sim, &record, *written, context.as_ref())
+                covers_write(sim, &record, *written, context.as_ref()) || self.states.is_covered(&record, key, *written)
             };
-            let excused = busy && *acks == 0;
-            if !excused && !sim.owners(key).iter().any(holds) {
+            if !sim.owners(key).iter().any(holds) {
                 return Err(format!(
                     "no owner of {key:?} holds {written:?}, which was acknowledged, nor anything later"
                 ));

@@ -23,6 +23,7 @@ impl Invariant for Moves {
             return Ok(());
         }
         sim.check_stable()?;
+        sim.count_checks(sim.keys.len());
         for key in &sim.keys {
             let owners = sim.owners(key);
             let engine_key = key.engine_key(PARTITION_BITS);

@@ -17,6 +17,7 @@ pub(crate) struct Offers {
 
 impl Offers {
     fn check_write(&self, sim: &SimState, node: NodeId, WriteJob { key, version, .. }: &WriteJob) -> Verdict {
+        sim.count_checks(1);
         let machine = sim.machine(node);
         let state = &machine.state;
         let partition = key.place(state.partition_bits).partition;

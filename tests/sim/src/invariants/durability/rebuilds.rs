@@ -2,6 +2,7 @@
 //!
 //! `moves` checks that each rebuild ends. The invariants of the history check that a rebuilt node misleads no client.
 
+use crate::fault::Fault;
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::log::KEYSPACE;
 use crate::sim_state::SimState;
@@ -15,6 +16,7 @@ impl Invariant for Rebuilds {
     }
 
     fn recovered(&mut self, sim: &SimState) -> Verdict {
+        sim.count_checks(usize::from(sim.plan.faults.has(Fault::Damage)));
         let loss = sim.log.state.rebuilds.losses.get(&KEYSPACE).filter(|_| !sim.has_damaged_two && sim.w_min > 1);
         loss.map_or(Ok(()), |loss| {
             Err(format!("only one store was damaged at a time, but the cluster records {loss:?}"))

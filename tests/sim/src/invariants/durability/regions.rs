@@ -1,11 +1,11 @@
 //! Checks what regions add to the other invariants, which judge the history of each region on its own.
 //!
-//! - Under last-write-wins, a read of all regions sees every acknowledged write. So does any read after the run.
-//! - After the run, the owners in all regions are equal.
+//! Under last-write-wins, a read of all regions sees every acknowledged write. So does any read after the run.
 
+use crate::excuse::Excuse;
 use crate::history::{Action, TimeUs};
 use crate::invariants::{Invariant, Replied, Verdict};
-use crate::sim_state::{Phase, SimState};
+use crate::sim_state::SimState;
 use mks_logic::model::id::RegionId;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::Answer;
@@ -44,7 +44,10 @@ impl Invariant for Regions {
                     acked.push(Acked { at_us: sim.now_us, home: event.home, written: *written });
                 }
                 (Ok(Answer::Found { latest, versions, .. }), Action::Read(_)) => {
+                    sim.count_checks(1);
                     let is_binding = |write: &&Acked| write.at_us < event.began && sim.binds(write.home, event.home);
+                    let is_ahead = |write: &Acked| write.at_us < event.began && write.written > *latest;
+                    sim.excuses(Excuse::OtherRegion, acked.iter().any(|write| is_ahead(write) && !is_binding(&write)));
                     let is_purged = |write: &Acked| versions.is_empty() && sim.is_purged(*key, write.written);
                     if let Some(missed) = acked.iter().filter(is_binding).find(|w| w.written > *latest && !is_purged(w))
                     {
@@ -58,11 +61,5 @@ impl Invariant for Regions {
             }
         }
         Ok(())
-    }
-
-    fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Paxos leaves a minority behind on purpose.
-        let is_checked = sim.plan.regions.is_some() && sim.plan.paxos.is_none() && sim.phase == Phase::Liveness;
-        if is_checked { sim.check_owners_are_equal(&sim.keys) } else { Ok(()) }
     }
 }

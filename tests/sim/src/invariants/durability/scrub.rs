@@ -15,6 +15,7 @@ impl Invariant for Scrub {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
+        sim.count_checks(sim.present().count());
         let reports_corruption =
             |machine: &&Machine| machine.node.as_ref().is_some_and(|node| node.scrub_stats().altered > 0);
         if let Some(machine) =

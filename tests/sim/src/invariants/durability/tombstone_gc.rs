@@ -95,6 +95,7 @@ impl Invariant for TombstoneGc {
     }
 
     fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
+        sim.count_checks(1);
         let key = &sim.keys[at];
         let mut members = sim.machines.iter().filter(|m| sim.log.state.has_living(m.id));
         // GC may purge a value only after it has expired on every member's clock. Ignore members that joined during the
@@ -131,6 +132,7 @@ impl Invariant for TombstoneGc {
         if let Some(waits) = sim.pending_gc() {
             return Err(waits);
         }
+        sim.count_checks(sim.keys.len());
         for key in sim.keys.iter().filter(|_| !sim.plan.workload.is_joined()) {
             for owner in sim.owners(key) {
                 let record = sim.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));

@@ -18,6 +18,7 @@ impl Invariant for Bounds {
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
+        sim.count_checks(1);
         let load = process.load();
         let limits = &sim.plan.limits;
         // A node may legitimately exceed its load limits in three cases:

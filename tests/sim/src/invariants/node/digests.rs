@@ -1,6 +1,7 @@
 //! Checks that the anti-entropy hashes (digests) that a node updates incrementally equal those recomputed from its
 //! records, despite any crashes.
 
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::machine::Machine;
 use crate::sim_state::SimState;
@@ -18,10 +19,12 @@ impl Invariant for Digests {
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // Skip disks with a corrupt record. The node's hashes include that record until the scrub finds it, so they
         // would differ from the recomputed hashes without any bug.
-        let is_intact = |machine: &&Machine| machine.node.is_some() && !machine.disk.is_flipped();
+        let is_intact =
+            |machine: &&Machine| machine.node.is_some() && !sim.excuses(Excuse::DamagedCopy, machine.disk.is_flipped());
         for machine in sim.machines.iter().filter(is_intact) {
             let copies = machine.state.all_copies_max().collect();
             let Ok(recomputed) = recompute(&machine.disk, copies) else { continue };
+            sim.count_checks(1);
             for partition in (0..1 << machine.state.partition_bits).map(PartitionId) {
                 let epoch = machine.state.epoch;
                 for range in Age::ALL.map(|age| Range {

@@ -17,6 +17,7 @@ impl Invariant for Leftovers {
             return Ok(());
         }
         for machine in sim.present() {
+            sim.count_checks(1);
             let load = machine.node.as_ref().map(mks_logic::node::Node::load);
             if load != Some(Load::default()) || !machine.waiting.is_empty() {
                 return Err(format!("{}: {load:?}, {} jobs at the disk", machine.id, machine.waiting.len()));

@@ -57,6 +57,7 @@ impl Invariant for LocalService {
         for effect in effects {
             let Effect::Reply { ticket, reply } = effect else { continue };
             let Some(began_us) = self.began_us.remove(ticket) else { continue };
+            sim.count_checks(1);
             let took_us = sim.now_us - began_us;
             if (reply.is_err() || took_us > 2 * regions.delay_us)
                 && self.is_fit(sim, sim.plan.region_of(node), began_us)

@@ -17,6 +17,7 @@ fn check_key(sim: &SimState, node: NodeId, key: &Key) -> Verdict {
     if disk.is_stopped() {
         return Ok(());
     }
+    sim.count_checks(1);
     let stored = || disk.record(&engine_key);
     let mut is_in_gap = false;
     disk.gaps(&mut |gaps| is_in_gap = gaps.gap_at(&engine_key).is_some());

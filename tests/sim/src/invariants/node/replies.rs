@@ -1,5 +1,6 @@
 //! Checks that each request gets exactly one reply, by its deadline.
 
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::plan::{DEADLINE_MS, MS};
 use crate::sim_state::{Phase, SimState};
@@ -21,14 +22,11 @@ impl Invariant for Replies {
             return Err(format!("{} answers twice: {:?}", replied.node, replied.reply));
         };
         let machine = sim.machine(pending.node);
-        // This simulator check requires a node to reply by the request's deadline. Skip the check if the node's process
-        // was suspended while the request was pending.
-        if machine.paused_until >= pending.sent_us && machine.paused_until > 0 {
-            return Ok(());
-        }
+        let was_paused = machine.paused_until >= pending.sent_us && machine.paused_until > 0;
+        sim.count_checks(1);
         let deadline_us = pending.request.deadline_ms.unwrap_or(DEADLINE_MS) * MS;
         let took_us = machine.now(sim.now_us).mono_us - pending.sent_mono_us;
-        if took_us > deadline_us + LATE_US_MAX {
+        if took_us > deadline_us + LATE_US_MAX && !sim.excuses(Excuse::Paused, was_paused) {
             return Err(format!("{} took {took_us} of {deadline_us} us", replied.node));
         }
         Ok(())

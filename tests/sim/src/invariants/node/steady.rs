@@ -59,6 +59,7 @@ impl Invariant for Steady {
         for effect in effects {
             let Effect::Reply { ticket, reply } = effect else { continue };
             let took_us = self.began_us.remove(ticket).map(|began_us| sim.now_us - began_us);
+            sim.count_checks(usize::from(took_us.is_some()));
             let is_refused =
                 matches!(reply, Err(OpError::NoOwner | OpError::NoDot { .. } | OpError::QuorumLost { .. }));
             if let Some(took_us) = took_us.filter(|took_us| *took_us > ANSWER_US_MAX || is_refused) {

@@ -49,8 +49,6 @@ struct KeyToRestore {
     key: Key,
     record: Record,
     earlier: BeforeRestore,
-    /// Whether a write of the restore had an unknown outcome.
-    is_disturbed: bool,
     /// The value that a client has written during the undo of the key.
     raced: Option<u64>,
 }
@@ -104,7 +102,6 @@ impl World {
             key: key.clone(),
             record: backup.record(key),
             earlier: BeforeRestore::default(),
-            is_disturbed: false,
             raced: None,
         };
         let mut items: Vec<KeyToRestore> = self.sim.keys.iter().map(item).collect();
@@ -234,10 +231,15 @@ impl Restore {
     /// Restores one key, from its start as often as it is interrupted.
     fn restore_key(&mut self, at: usize) -> Result<(), String> {
         let began_ms = self.start_ms + self.target.world.sim.now_us / MS - SKEW_MS;
-        let mut is_repeat = false;
+        let mut first_id = None;
         loop {
             let attempt = match self.target.node() {
-                Some(node) => self.attempt(node, at, std::mem::replace(&mut is_repeat, true).then_some(began_ms)),
+                Some(node) => {
+                    let (repeats_since_ms, id) = (first_id.map(|_| began_ms), self.target.request_id(node));
+                    // Only the calls of an undo share their id.
+                    let first_id = *first_id.get_or_insert(id);
+                    self.attempt(node, at, if self.is_undo { first_id } else { id }, repeats_since_ms)
+                }
                 None => Err("no node runs".into()),
             };
             let name = match attempt {
@@ -255,11 +257,17 @@ impl Restore {
     }
 
     /// Lets one node restore a key. The error says why the restore was interrupted.
-    fn attempt(&mut self, node: NodeId, at: usize, repeats_since_ms: Option<u64>) -> Result<Restored, String> {
+    fn attempt(
+        &mut self,
+        node: NodeId,
+        at: usize,
+        id: u128,
+        repeats_since_ms: Option<u64>,
+    ) -> Result<Restored, String> {
         let KeyToRestore { key, record, .. } = &self.items[at];
         let machine = self.target.world.sim.machine(node);
         let undo = self.is_undo.then_some(Undo { mode: self.mode, is_dry_run: false });
-        let attempt = Attempt { undo, wall_ms: self.target.wall_ms(node), repeats_since_ms };
+        let attempt = Attempt { undo, wall_ms: self.target.wall_ms(node), repeats_since_ms, id };
         let begun = KeyRestore::begin(&machine.state, &machine.plugins, key.clone(), record, attempt);
         let mut progress = begun.map_err(|error| error.to_string())?;
         // A key with many siblings would never get through all of its requests.
@@ -277,7 +285,7 @@ impl Restore {
                     request.backdated_after = None;
                 }
             }
-            progress = match self.send(node, at, request, interrupt_percent)? {
+            progress = match self.send(node, request, interrupt_percent)? {
                 Some(answer) => restore.answered(answer),
                 None => restore.condition_failed(&self.target.world.sim.machine(node).state),
             };
@@ -297,16 +305,10 @@ impl Restore {
 
     /// Sends one request of a key's restore, and repeats it a few times with the same request id. Returns `None` if
     /// its condition does not hold.
-    fn send(
-        &mut self,
-        node: NodeId,
-        at: usize,
-        mut request: Request,
-        interrupt_percent: u64,
-    ) -> Result<Option<Answer>, String> {
+    fn send(&mut self, node: NodeId, mut request: Request, interrupt_percent: u64) -> Result<Option<Answer>, String> {
         let target = &mut self.target;
         let is_write = !request.operation.reads();
-        request.request_id = is_write.then(|| target.request_id(node));
+        request.request_id = request.request_id.or_else(|| is_write.then(|| target.request_id(node)));
         loop {
             if target.world.sim.machine(node).node.is_none() {
                 return Err(format!("{node} has stopped"));
@@ -315,7 +317,6 @@ impl Restore {
             let is_interrupted = target.rng.chance(interrupt_percent);
             let wait_us = if is_interrupted { target.rng.below(30 * MS) } else { 2 * DEADLINE_MS * MS };
             let reply = target.call_within(wait_us, node, request.clone());
-            self.items[at].is_disturbed |= is_write && !matches!(reply, Some(Ok(_)));
             match reply {
                 Some(Ok(answer)) if !is_interrupted => return Ok(Some(answer)),
                 Some(Err(OpError::ConditionFailed { .. })) if !is_interrupted => return Ok(None),
@@ -360,7 +361,7 @@ impl Restore {
 
     /// Reads a key after the restore, writes it, and reads it again.
     fn check_key(&mut self, at: usize) -> Result<(), String> {
-        let KeyToRestore { key, record, earlier, is_disturbed, raced } = &self.items[at];
+        let KeyToRestore { key, record, earlier, raced } = &self.items[at];
         let target = &mut self.target;
         let read_ms = self.start_ms + target.world.sim.now_us / MS - SKEW_MS;
         let read = target.read(key)?;
@@ -373,7 +374,6 @@ impl Restore {
             mode: self.mode,
             is_undo: self.is_undo,
             raced: *raced,
-            is_disturbed: *is_disturbed,
             walls_ms: [self.start_ms - SKEW_MS, read_ms, latest_ms],
             shown: read.shown,
             revision_before: self.revision,

@@ -110,9 +110,9 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // These injected bugs apply a CRDT operation twice, which deduplication would prevent. Disable deduplication by
+        // These injected bugs apply a causal write twice, which deduplication would prevent. Disable deduplication by
         // removing the operation's id (`receipt`) from the disk write.
-        let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
+        let twice = [Mutation::NoReceipts, Mutation::NoPutReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
         }

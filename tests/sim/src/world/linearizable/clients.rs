@@ -6,13 +6,13 @@ use super::copies::ABANDONED;
 use crate::clients::{lists, number, numbers};
 use crate::fault::Fault;
 use crate::history::register::{Call, Expect, Value};
-use crate::history::{RegisterEvent, ShownState, TOUCHED_MS};
+use crate::history::{self, ALL_REGIONS, Action, Observed, RegisterEvent, ShownState, TOUCHED_MS, TimeUs};
 use crate::mocks::data_types::ID_QUERY;
 use crate::mocks::inspectors::is_always_valid;
 use crate::mutation::Mutation;
-use crate::plan::{DEADLINE_MS, MS, Plan, START_MS, part};
+use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, Plan, START_MS, part};
 use crate::rng::Rng;
-use crate::sim_state::Phase;
+use crate::sim_state::{Phase, SimState};
 use crate::world::World;
 use crate::world::event::Event;
 use bytes::Bytes;
@@ -20,9 +20,10 @@ use mks_logic::model::id::NodeId;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::error::{OpError, WriteEffect};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::{Condition, Operation};
+use mks_logic::protocol::page::{Listed, Span};
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
@@ -41,6 +42,7 @@ struct PendingCall {
     request: Request,
     /// The index of the request in the history. `None` for a read that need not be linearizable.
     event: Option<usize>,
+    began_us: TimeUs,
 }
 
 #[derive(Debug)]
@@ -78,17 +80,6 @@ impl RegisterClients {
     }
 }
 
-/// Whether an error promises that the request changed nothing.
-const fn did_nothing(error: &OpError) -> bool {
-    !matches!(
-        error,
-        OpError::Timeout { .. }
-            | OpError::QuorumLost { .. }
-            | OpError::Forgotten
-            | OpError::ValueRefused { retried: true, .. }
-    )
-}
-
 impl World {
     /// Sends a client's next request, or the retry of its previous one.
     pub(crate) fn register_client(&mut self, client: usize) {
@@ -114,7 +105,7 @@ impl World {
         let (mut request, event) = self.generate(Some(client), key, writes);
         let is_hasty = writes && self.sim.plan.paxos.is_some_and(|paxos| paxos.bursts);
         request.deadline_ms = self.registers.rng.pick(&DEADLINES_MS[..if is_hasty { 2 } else { 4 }]);
-        // Weak reads and range reads are not checked here. They are sent because they cause read repairs.
+        // Weak reads are not checked. They are sent because they cause read repairs.
         let event = if is_weak && !writes { None } else { Some(self.sim.history.begin_register(event)) };
         if event.is_none() {
             let listing = lists::generate(&mut self.registers.rng, &self.sim.keys[key]).filter(|_| self.sim.plan.lists);
@@ -122,7 +113,7 @@ impl World {
             request.operation = listing.map_or(request.operation, Operation::List);
         }
         self.may_overlap(client, &alive, &mut request);
-        self.send_request(PendingCall { client: Some(client), node, request, event });
+        self.send_request(PendingCall { client: Some(client), node, request, event, began_us: self.sim.now_us });
         self.may_repair(key);
         let other = self.registers.rng.below(key as u64 + 1);
         self.may_repair(other as usize);
@@ -224,7 +215,7 @@ impl World {
         }
         let (request, event) = self.generate(None, key, writes);
         let event = Some(self.sim.history.begin_register(event));
-        self.send_request(PendingCall { client: None, node, request, event });
+        self.send_request(PendingCall { client: None, node, request, event, began_us: self.sim.now_us });
         let end = self.sim.now_us + 2 * DEADLINE_MS * MS;
         self.advance_while(end, |world| world.registers.waiting() > 0);
     }
@@ -239,7 +230,7 @@ impl World {
         };
         let event = Some(self.sim.history.begin_register(event));
         let request = Request { deadline_ms: Some(SCRIPTED_DEADLINE_MS), ..request };
-        self.send_request(PendingCall { client: Some(0), node, request, event });
+        self.send_request(PendingCall { client: Some(0), node, request, event, began_us: self.sim.now_us });
     }
 
     /// Records the reply to a request of these clients, and schedules the client's next request.
@@ -253,17 +244,39 @@ impl World {
         let is_final = matches!(reply, Ok(_) | Err(OpError::ConditionFailed { .. }));
         *if is_final { &mut self.report.good } else { &mut self.report.bad } += 1;
         self.count_verdicts(node, &pending.request, reply);
-        if let (None, Err(error)) = (pending.client, reply)
-            && !self.sim.is_validator_busy(error)
-        {
+        if let (None, Err(error)) = (pending.client, reply) {
             return self.violate("liveness", format!("{node} fails a request: {error}"));
         }
         if let Some(at) = pending.event {
             self.record(&pending, at, reply);
             self.check(|invariant, sim| invariant.register_replied(sim, &sim.history.registers[at]));
         }
+        if let (Operation::List(listing), Ok(Answer::Listed { found, rest, .. })) = (&pending.request.operation, reply)
+        {
+            self.record_range(
+                &pending,
+                &rest.as_ref().map_or(listing.span.clone(), |rest| listing.span.split(rest).0),
+                found,
+            );
+        }
         let is_open = pending.event.is_some_and(|at| !is_final && !self.sim.history.registers[at].is_void);
         self.continue_client(pending, is_open && *reply != Err(OpError::Forgotten));
+    }
+
+    /// Records a page as one quorum read of each key in the part `span` that it covers.
+    fn record_range(&mut self, pending: &PendingCall, span: &Span, found: &[Listed]) {
+        let SimState { keys, history, now_us, .. } = &mut self.sim;
+        for (at, key) in keys.iter().enumerate().filter(|(_, key)| span.contains(&key.engine_key(PARTITION_BITS))) {
+            let version = found.iter().find(|listed| listed.key == *key).and_then(|listed| listed.versions.first());
+            let touch = version.and_then(|version| version.expires_ms.checked_sub(TOUCHED_MS));
+            let shown = match version.and_then(|version| version.value.as_deref()) {
+                Some(value) => numbers(value).map(|number| touch.max(Some(number))).collect(),
+                None => vec![None],
+            };
+            let (action, began, ended) = (Action::Read(shown), pending.began_us, Some(*now_us));
+            let observed = Observed::new();
+            history.range_reads.push(history::Event { key: at, action, began, ended, observed, home: ALL_REGIONS });
+        }
     }
 
     fn record(&mut self, pending: &PendingCall, at: usize, reply: &Reply) {
@@ -294,7 +307,8 @@ impl World {
                     Some(shown(current.as_deref(), current.as_ref().map_or(Hlc::ZERO, |version| version.written)));
             }
             Ok(_) | Err(_) => {
-                let is_first_refusal = !pending.request.retried && reply.as_ref().is_err_and(did_nothing);
+                let is_first_refusal = !pending.request.retried
+                    && reply.as_ref().is_err_and(|error| error.effect() != WriteEffect::Unknown);
                 event.is_void = event.call.writes.is_none() || is_first_refusal;
                 return;
             }

@@ -49,6 +49,7 @@ fn repair(key: Key, version: Version) -> Message {
         ring_digest,
         durability,
         receipt: None,
+        repeated_in: None,
     }
 }
 

@@ -2,6 +2,7 @@
 //! with full scans, and with the copies of watching clients.
 
 use crate::clients::lists;
+use crate::excuse::Excuse;
 use crate::history::{Action, Event, Observed, TimeUs};
 use crate::invariants::Verdict;
 use crate::invariants::consistency::filters::{self, Contents};
@@ -11,8 +12,7 @@ use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::world::World;
 use mks_logic::cluster::INSPECTOR_LEVEL;
-use mks_logic::model::id::{NodeId, RegionId};
-use mks_logic::model::limits::Limits;
+use mks_logic::model::id::{Key, NodeId, RegionId};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
@@ -104,19 +104,14 @@ impl World {
         Ok(())
     }
 
-    /// Whether filters work, and no owner may refuse a read after recovery.
     fn can_compare_scans(&self) -> bool {
-        let has_capacity = self.sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max;
-        has_capacity && self.sim.log.state.level >= INSPECTOR_LEVEL && self.violation.is_none()
+        self.sim.log.state.level >= INSPECTOR_LEVEL && self.violation.is_none()
     }
 
     /// Checks the `copy` of `span` that a filtered watch has fed, once that watch has caught up.
     pub(super) fn check_filtered_copy(&mut self, node: NodeId, span: &Span, copy: &[Listed], caught_up_us: TimeUs) {
-        let plan = &self.sim.plan;
-        // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
-        let may_lose_writes = plan.loses_power() || plan.moves() || plan.corrupts_disks();
         let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
-        if verdict.is_ok() && !may_lose_writes && self.can_compare_scans() {
+        if verdict.is_ok() && self.can_compare_scans() {
             verdict = self.compare_copy(node, span, &filters::contents(copy));
         }
         verdict.unwrap_or_else(|text| self.violate(filters::NAME, text));
@@ -125,11 +120,22 @@ impl World {
     fn compare_copy(&mut self, node: NodeId, span: &Span, copy: &Contents) -> Verdict {
         let (scanned, _) = self.scan(node, span, Show::Values, self.sim.plan.filter)?;
         self.report.count_inspection("copies compared", 1);
-        if *copy == scanned {
-            Ok(())
-        } else {
-            Err(format!("a watch has left {copy:?}, but a scan returns {scanned:?}"))
-        }
+        // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
+        let sim = &self.sim;
+        let may_lose_writes = sim.plan.loses_power() || sim.plan.moves() || sim.plan.corrupts_disks();
+        let may_be_lost = |key: &Key| {
+            let mut of_key = sim.history.events.iter().filter(|event| sim.keys[event.key] == *key);
+            let is_unsafe = |event: &Event| {
+                matches!(event.action, Action::Write(_)) && (event.ended.is_none() || sim.survivors.is_some())
+            };
+            may_lose_writes && (sim.plan.paxos.is_some() || of_key.any(is_unsafe))
+        };
+        let mut differing =
+            copy.iter().chain(&scanned).filter(|entry| !copy.contains(entry) || !scanned.contains(entry));
+        let is_equal = differing.all(|(key, _)| sim.excuses(Excuse::WatchedLoss, may_be_lost(key)));
+        sim.count_checks(scanned.len());
+        self.count_for(filters::NAME);
+        if is_equal { Ok(()) } else { Err(format!("a watch has left {copy:?}, but a scan returns {scanned:?}")) }
     }
 
     /// Compares filtered scans with full scans that the client filters.

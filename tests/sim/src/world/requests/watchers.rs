@@ -231,7 +231,11 @@ impl World {
         for watcher in std::mem::take(&mut self.watchers) {
             for Poll { span, .. } in watcher.token {
                 let copied = watcher.copy.iter().filter(|(engine_key, _)| span.contains(engine_key));
-                let found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
+                let mut found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
+                // A watch reports no expiry, so the client drops such values by its own clock.
+                let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
+                found.iter_mut().for_each(|listed| listed.versions.retain(|version| !version.is_absent(now_ms)));
+                found.retain(|listed| !listed.versions.is_empty());
                 if watcher.divisor.is_some() {
                     self.check_filtered_copy(nodes[0], &span, &found, caught_up_us);
                     continue;

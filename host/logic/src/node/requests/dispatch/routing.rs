@@ -3,7 +3,6 @@
 use super::Route;
 use crate::cluster::{Duty, MemberState};
 use crate::model::id::{Key, KeyspaceId, PartitionId};
-use crate::node::requests::plugin::EarlierAttempt;
 use crate::node::{Node, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::operation::{Operation, Target};
@@ -55,10 +54,12 @@ impl Node {
         let needs_owner = self.view.keyspace(key.keyspace)?.policy().causal;
         let place = self.view.place_of(key);
         let is_owner = self.owns(request, place);
-        match self.earlier_attempt(request, is_owner) {
-            Some(EarlierAttempt::Forwarded) if !is_forwarded => return Ok(Route::Forward(place)),
-            Some(_) => return Err(self.unknown_outcome(request)),
-            None => {}
+        let last = self.attempts.last(request.request_id);
+        if last.delegate().is_some_and(|delegate| delegate.pinned.is_some()) {
+            return if is_forwarded { Err(self.unknown_outcome(request)) } else { Ok(Route::Forward(place)) };
+        }
+        if !is_owner && last.was_coordinated() && self.is_typed_write(request) && !self.has_receipts(request) {
+            return Err(self.unknown_outcome(request));
         }
         let owners = || self.view.owners(place, request.reach).all();
         // Fallback nodes can store a sloppy write if no owner is reachable.
@@ -69,9 +70,8 @@ impl Node {
         if self.passes_writes_on() && !is_forwarded {
             return Ok(Route::Forward(place));
         }
-        // Only this node knows the outcome of an earlier attempt that it has coordinated.
-        let has_begun = || request.request_id.is_some_and(|id| self.request_ids.contains(id));
-        if needs_owner && !has_begun() {
+        // This node knows the outcome of an attempt that it has coordinated.
+        if needs_owner && !last.was_coordinated() {
             self.route_causal(step, request, place, is_forwarded)
         } else {
             Ok(Route::Local)
@@ -90,9 +90,9 @@ impl Node {
         let owners = self.view.owners(place, request.reach);
         let is_slow = self.view.has_slow_disk(step.now.mono_us, owners.read, request.quorum.unwrap_or(owners.w[0]));
         // A node of an older release would try the next owner, and send the retry of a put to this one again.
-        let may_refuse = request.request_id.is_none() || self.is_typed_write(request);
+        let may_refuse = request.request_id.is_none() || self.is_typed_write(request) || self.has_receipts(request);
         let is_in_doubt = !self.view.may_in(place.1, Duty::Count) && owners.read.len() > 1;
-        if !is_forwarded && (is_slow || is_in_doubt || self.handed_over_to(request).is_some()) {
+        if !is_forwarded && (is_slow || is_in_doubt) {
             Ok(Route::Forward(place))
         } else if is_slow && may_refuse && self.view.is_disk_stalled() {
             Err(OpError::NoDot { refused: "its disk is stalled".into() })

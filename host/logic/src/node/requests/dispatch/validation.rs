@@ -182,14 +182,16 @@ impl Node {
     ) -> Result<(), OpError> {
         let Operation::Put { key, value } = &request.operation else { return Err(error) };
         let id = request.request_id;
-        if let Some(reply) = id.and_then(|id| self.request_ids.reply_of(id, fingerprint(key, Some(value)))) {
+        if let Some(reply) = id.and_then(|id| self.attempts.reply_of(id, fingerprint(key, Some(value)))) {
             self.reply(step, waiter, reply);
             return Ok(());
         }
-        let is_known = |id| self.request_ids.contains(id) || self.forwarded_puts.owner_of(id).is_some();
+        let retried = request.retried || self.attempts.last(id).may_have_written();
         Err(match error {
             OpError::ValueRefused { reason, .. } => {
-                OpError::ValueRefused { reason, retried: request.retried || id.is_some_and(is_known) }
+                // This error says itself that an earlier attempt may have written.
+                self.ops.unknown_outcomes.remove(&waiter);
+                OpError::ValueRefused { reason, retried }
             }
             other => other,
         })

@@ -29,7 +29,7 @@ impl Node {
     ) -> Result<(), OpError> {
         let write_hash = || if value.is_some() { fingerprint(key, value) } else { touch_fingerprint(key) };
         // The retry of an acknowledged write must not depend on a new read, which may fail or find nothing.
-        if let Some(reply) = request.request_id.and_then(|id| self.request_ids.reply_of(id, write_hash())) {
+        if let Some(reply) = request.request_id.and_then(|id| self.attempts.reply_of(id, write_hash())) {
             self.reply(step, waiter, reply);
             return Ok(());
         }
@@ -63,10 +63,15 @@ impl Node {
             return impossible();
         };
         let PluginOp { mut request, key, .. } = op;
-        // The keyspace may have got another resolver during the read.
-        let checked = if matches!(update, Update::Touch(_)) { self.check_touch(&request, &key) } else { Ok(()) };
         request.expires_ms = kept_ms.or(request.expires_ms);
-        if let Err(error) = checked.and_then(|()| self.start_write(step, (waiter, deadline), &request, &key, update)) {
+        let started = match update {
+            Update::Put(value) => self.start_put(step, (waiter, deadline), &request, &key, Some(value)),
+            // The keyspace may have got another resolver during the read.
+            touch => self
+                .check_touch(&request, &key)
+                .and_then(|()| self.start_write(step, (waiter, deadline), &request, &key, touch, None)),
+        };
+        if let Err(error) = started {
             self.reply(step, waiter, Err(error));
         }
     }

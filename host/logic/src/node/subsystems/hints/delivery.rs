@@ -143,6 +143,7 @@ impl Hints {
                 ring_digest,
                 durability,
                 receipt: None,
+                repeated_in: None,
             };
             cx.out.push(Effect::Send { to, message });
         }

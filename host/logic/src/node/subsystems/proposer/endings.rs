@@ -6,7 +6,7 @@ use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::model::trail::Attempt;
 use crate::model::version::Version;
-use crate::node::op_table::{OpTable, prefer_unknown};
+use crate::node::op_table::OpTable;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
 use crate::node::{Op, OpKind};
@@ -95,7 +95,7 @@ impl Proposer {
                 let unknown = may_have_run.then(|| round.votes.timed_out(true));
                 let busy = matches!(error, TypeError::NoSpace(_))
                     .then(|| OpError::Busy { operations: ops.unreplied() as u64 });
-                Err(prefer_unknown(unknown, busy.unwrap_or(OpError::Type { error })))
+                Err(busy.unwrap_or(OpError::Type { error }).after(unknown))
             }
             Decided::Forgotten => Err(OpError::Forgotten),
         }

@@ -21,7 +21,7 @@ fn oldest_epoch(op: &Op) -> Option<Epoch> {
         OpKind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
         OpKind::Write { op, .. } => Some(op.version.epoch),
         OpKind::Plugin(op) => op.write_began(),
-        OpKind::Dedup(op) => Some(op.began()),
+        OpKind::Dedup(op) => Some(op.began),
         OpKind::Read(_) | OpKind::List(_) | OpKind::Watch(_) | OpKind::Batch(_) | OpKind::Forward { .. } => None,
         // A put gets its epoch only after its validation.
         OpKind::Pack(_) | OpKind::Validation(_) => None,

@@ -154,6 +154,7 @@ fn late_copies_of_closed_epochs_are_refused_and_new_writes_need_later_timestamps
             ring_digest,
             durability,
             receipt: None,
+            repeated_in: None,
         };
         cluster.feed(NodeId(1), Input::Peer { from: NodeId(2), clock: closed.clock.into(), message });
         let answers = core::mem::take(&mut cluster.wire).into_iter();

@@ -14,7 +14,8 @@ impl Invariant for Ids {
         "ids"
     }
 
-    fn register_replied(&mut self, _sim: &SimState, event: &RegisterEvent) -> Verdict {
+    fn register_replied(&mut self, sim: &SimState, event: &RegisterEvent) -> Verdict {
+        sim.count_checks(usize::from(event.answer.is_some()));
         match event.answer.as_deref() {
             None => Ok(()),
             Some(&[first, count, _]) if !self.0.insert((first, count)) => Err(format!("{event:?} gets an id again")),

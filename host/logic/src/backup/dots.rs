@@ -1,0 +1,56 @@
+//! Chooses the dots of the siblings that a restore writes.
+//!
+//! A sibling's dot follows from its record, its place in that record, and the restore. So a repeated or late write is
+//! the same version, whenever and wherever it arrives, and a reader can tell that a key lacks some of its siblings.
+
+use crate::model::context::Context;
+use crate::model::id::{Dot, Incarnation, NodeId};
+use crate::model::record::Record;
+use crate::model::version::Version;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The dots of the siblings of one record, in one restore.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SiblingDots {
+    /// The upper half of the incarnation, with a hash of the record.
+    record: u32,
+    /// The lower half.
+    restore: u32,
+}
+
+impl SiblingDots {
+    pub(super) fn new(record: &Record, restore: u128) -> Self {
+        let marked = Version::RESTORED_BIT | (record.digest() % Version::RESTORED_BIT);
+        Self { record: (marked >> 32) as u32, restore: xxh3_64(&restore.to_le_bytes()) as u32 }
+    }
+
+    fn dot(self, number: u64) -> Dot {
+        let incarnation = Incarnation(u64::from(self.record) << 32 | u64::from(self.restore));
+        Dot { node: NodeId(0), incarnation, counter: number }
+    }
+
+    /// The request id that carries the dot of the sibling `number` to its coordinator.
+    pub(super) fn request_id(self, number: u64) -> u128 {
+        u128::from(self.dot(number).incarnation.0) << 64 | u128::from(number)
+    }
+
+    /// The dots with which to write the siblings `numbers` to a key that has the versions `present` and the context
+    /// `seen`. Also returns whether they continue an interrupted restore, which may be another one than this.
+    pub(super) fn adapted(self, numbers: &[u64], present: &[Version], seen: &Context) -> (Self, bool) {
+        let of = |version: &Version| Self { restore: version.dot.incarnation.0 as u32, ..self };
+        let begun = present.iter().find(|version| of(version).dot(version.dot.counter) == version.dot).map(of);
+        let mut dots = begun.unwrap_or(self);
+        // A dot that a client has superseded stays so.
+        let is_spent = |dot: Dot| seen.covers(dot) && present.iter().all(|version| version.dot != dot);
+        while numbers.iter().any(|number| is_spent(dots.dot(*number))) {
+            dots.restore = dots.restore.wrapping_add(1);
+        }
+        (dots, begun == Some(dots) && numbers.iter().any(|number| !seen.covers(dots.dot(*number))))
+    }
+
+    /// Removes these dots from a context, so that a write with it supersedes none of the restored siblings.
+    pub(super) fn spare(self, context: &Context) -> Context {
+        let Dot { node, incarnation, .. } = self.dot(0);
+        context.spans().iter().filter(|span| (span.node, span.incarnation) != (node, incarnation)).copied().collect()
+    }
+}

@@ -1,0 +1,66 @@
+//! Lets the retry of a write send the version of its earlier attempt.
+
+use crate::coordinator::put::WriteOp;
+use crate::coordinator::retry::WriteIdentity;
+use crate::model::version::Version;
+use crate::node::Node;
+use crate::node::shared::clocks::ClockReading;
+use crate::protocol::error::OpError;
+use crate::protocol::job::ApplyAction;
+
+impl Node {
+    /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
+    /// so that the write takes effect only once.
+    pub(super) fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
+        let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
+        if op.policy.typed() {
+            if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
+                apply.action = ApplyAction::Rewrite(dot);
+            }
+        } else if op.version.is_touched() {
+            // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
+        } else if op.policy.causal && op.superseded.covers(dot) {
+            // The client reuses a request id, but its causal context covers the version that this id already wrote. So
+            // the client has read that version and now overwrites it. This is a new write, and must not reuse the
+            // earlier dot.
+        } else if self.view.accepts_epoch(epoch) {
+            op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
+            op.supersede_skipped(skipped);
+        } else {
+            // Owners now refuse writes from the first attempt's epoch. So write a new version, with a later timestamp
+            // that wins over the first attempt.
+            let written = self.timestamp(now, written);
+            let dot = if op.policy.causal { dot } else { op.version.dot };
+            op.resume(Version { dot, written, ..op.version.clone() }, false);
+            op.supersede_skipped(skipped);
+        }
+    }
+
+    /// Continues a put or a delete in a causal keyspace, of which an owner has the version `stored`.
+    pub(super) fn continue_stored(
+        &mut self,
+        now: ClockReading,
+        op: &mut WriteOp,
+        stored: &Version,
+    ) -> Result<(), OpError> {
+        let Version { dot, written, epoch, .. } = *stored;
+        // The owner has no value if a later write has superseded it.
+        let expires_ms = if stored.is_tombstone() { op.version.expires_ms } else { stored.expires_ms };
+        let version = Version { dot, written, epoch, expires_ms, ..op.version.clone() };
+        if epoch > self.view.state.epoch {
+            // This node does not know the ring of that epoch. Owners that are too far ahead make the write restart.
+            let written = self.timestamp(now, written);
+            op.resume(Version { written, epoch: op.version.epoch, ..version }, false);
+        } else if self.view.accepts_epoch(epoch) {
+            op.began = op.began.min(epoch);
+            op.resume(version, false);
+        } else {
+            // In a later epoch, the version could come back after tombstone GC has purged its delete. So it keeps its
+            // own, for which fallback nodes take no hints.
+            op.repeated_in = Some(self.view.state.epoch);
+            op.sloppy = false;
+            op.restart(version, self.replica_set(now.mono_us, &op.key, false, op.options)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+//! The cases that an invariant leaves out because the manual promises nothing there.
+//!
+//! An excuse covers one write, one reply or one key, and never a whole run.
+
+/// Why an invariant has left out a case.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Excuse {
+    Unacknowledged,
+    Sloppy,
+    Unsynced,
+    RetryAsNewWrite,
+    NewTimestamp,
+    ResolverFails,
+    Purged,
+    DamagedCopy,
+    Paused,
+    TwoClocksAhead,
+    OtherRegion,
+    LostRegion,
+    DeadMember,
+    OlderRelease,
+    WatchedLoss,
+}
+
+/// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
+const EXCUSES: [(Excuse, &str, &str); 15] = [
+    (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
+    (Excuse::Sloppy, "sloppy", "may be missing until their hints are delivered"),
+    (Excuse::Unsynced, "unsynced", "may lose a write if a machine that counted towards W loses power"),
+    (Excuse::RetryAsNewWrite, "retry as a new write", "Otherwise the retry is a new write"),
+    (Excuse::NewTimestamp, "new timestamp", "its retry may get a new timestamp"),
+    (Excuse::ResolverFails, "resolver fails", "a get may return siblings"),
+    (Excuse::Purged, "purged", "leaves no trace once it is purged"),
+    (Excuse::DamagedCopy, "damaged copy", "one disk is lost or damaged"),
+    (Excuse::Paused, "paused", "A paused node answers after its deadline"),
+    (Excuse::TwoClocksAhead, "two clocks ahead", "If two clocks are far ahead"),
+    (Excuse::OtherRegion, "other region", "Otherwise it sees the write once that has arrived."),
+    (Excuse::LostRegion, "lost region", "A lost region takes along"),
+    (Excuse::DeadMember, "dead member", "A node that you declare dead may still acknowledge writes"),
+    (Excuse::OlderRelease, "older release", "the guarantees of the older release hold"),
+    (Excuse::WatchedLoss, "lost after a watch", "A watch may show an unacknowledged write that no owner keeps."),
+];
+
+impl Excuse {
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        EXCUSES[self as usize].1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_excuse_quotes_the_guarantees() {
+        let words: Vec<&str> = include_str!("../../../docs/guarantees.md").split_whitespace().collect();
+        let guarantees = words.join(" ");
+        for (at, (excuse, _, quote)) in EXCUSES.into_iter().enumerate() {
+            assert_eq!(excuse as usize, at);
+            assert!(guarantees.contains(quote), "docs/guarantees.md no longer allows {excuse:?}");
+        }
+    }
+}
