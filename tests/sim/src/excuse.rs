@@ -20,10 +20,11 @@ pub enum Excuse {
     DeadMember,
     OlderRelease,
     WatchedLoss,
+    MergedExpiry,
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 15] = [
+const EXCUSES: [(Excuse, &str, &str); 16] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may be missing until their hints are delivered"),
     (Excuse::Unsynced, "unsynced", "may lose a write if a machine that counted towards W loses power"),
@@ -39,6 +40,7 @@ const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::DeadMember, "dead member", "A node that you declare dead may still acknowledge writes"),
     (Excuse::OlderRelease, "older release", "the guarantees of the older release hold"),
     (Excuse::WatchedLoss, "lost after a watch", "A watch may show an unacknowledged write that no owner keeps."),
+    (Excuse::MergedExpiry, "expiry of merged siblings", "has the earliest expiry of its parts"),
 ];
 
 impl Excuse {

@@ -13,5 +13,5 @@ pub(super) mod order;
 pub(super) mod expiry;
 pub(super) mod phantoms;
 pub(crate) mod ranges;
-pub(super) mod watched;
+pub(crate) mod watched;
 pub(crate) mod filters;

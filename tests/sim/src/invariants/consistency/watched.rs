@@ -12,6 +12,8 @@ use mks_logic::model::time::Hlc;
 use mks_logic::protocol::watch::Polled;
 use std::collections::BTreeMap;
 
+pub(crate) const NAME: &str = "watched";
+
 /// The last timestamp that a watching client received for a key. Tracked separately for each client, key and sending
 /// replica process.
 #[derive(Debug, Default)]
@@ -19,7 +21,7 @@ pub(crate) struct Watched(BTreeMap<(usize, NodeId, Incarnation, Key), Hlc>);
 
 impl Invariant for Watched {
     fn name(&self) -> &'static str {
-        "watched"
+        NAME
     }
 
     fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {

@@ -109,15 +109,22 @@ impl World {
     }
 
     /// Checks the `copy` of `span` that a filtered watch has fed, once that watch has caught up.
-    pub(super) fn check_filtered_copy(&mut self, node: NodeId, span: &Span, copy: &[Listed], caught_up_us: TimeUs) {
+    pub(super) fn check_filtered_copy(
+        &mut self,
+        node: NodeId,
+        span: &Span,
+        copy: &[Listed],
+        excused: &[Key],
+        caught_up_us: TimeUs,
+    ) {
         let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
         if verdict.is_ok() && self.can_compare_scans() {
-            verdict = self.compare_copy(node, span, &filters::contents(copy));
+            verdict = self.compare_copy(node, span, &filters::contents(copy), excused);
         }
         verdict.unwrap_or_else(|text| self.violate(filters::NAME, text));
     }
 
-    fn compare_copy(&mut self, node: NodeId, span: &Span, copy: &Contents) -> Verdict {
+    fn compare_copy(&mut self, node: NodeId, span: &Span, copy: &Contents, excused: &[Key]) -> Verdict {
         let (scanned, _) = self.scan(node, span, Show::Values, self.sim.plan.filter)?;
         self.report.count_inspection("copies compared", 1);
         // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
@@ -132,7 +139,8 @@ impl World {
         };
         let mut differing =
             copy.iter().chain(&scanned).filter(|entry| !copy.contains(entry) || !scanned.contains(entry));
-        let is_equal = differing.all(|(key, _)| sim.excuses(Excuse::WatchedLoss, may_be_lost(key)));
+        let is_equal =
+            differing.all(|(key, _)| excused.contains(key) || sim.excuses(Excuse::WatchedLoss, may_be_lost(key)));
         sim.count_checks(scanned.len());
         self.count_for(filters::NAME);
         if is_equal { Ok(()) } else { Err(format!("a watch has left {copy:?}, but a scan returns {scanned:?}")) }

@@ -4,6 +4,8 @@
 //! is checked as if a quorum read had returned it.
 
 use super::filters::filter;
+use crate::excuse::Excuse;
+use crate::invariants::consistency::watched;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
@@ -231,21 +233,41 @@ impl World {
         for watcher in std::mem::take(&mut self.watchers) {
             for Poll { span, .. } in watcher.token {
                 let copied = watcher.copy.iter().filter(|(engine_key, _)| span.contains(engine_key));
-                let mut found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
-                // A watch reports no expiry, so the client drops such values by its own clock.
-                let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
-                found.iter_mut().for_each(|listed| listed.versions.retain(|version| !version.is_absent(now_ms)));
-                found.retain(|listed| !listed.versions.is_empty());
-                if watcher.divisor.is_some() {
-                    self.check_filtered_copy(nodes[0], &span, &found, caught_up_us);
-                    continue;
-                }
-                let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
-                let request = Request::new(Operation::List(listing));
-                let ticket = self.clients.register(None, nodes[0], (request, Vec::new()), &mut self.sim);
-                let count = found.len() as u64;
-                self.replied(nodes[0], ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
+                self.check_copy(
+                    nodes[0],
+                    span.clone(),
+                    watcher.divisor,
+                    copied.map(|(_, listed)| listed.clone()).collect(),
+                    caught_up_us,
+                );
             }
         }
+    }
+
+    /// Checks the part `span` of a watcher's copy, which has been complete since `caught_up_us`.
+    fn check_copy(&mut self, node: NodeId, span: Span, divisor: Option<u8>, mut found: Vec<Listed>, caught_up_us: u64) {
+        // A watch reports no expiry, so the client drops such values by its own clock.
+        let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
+        let is_merged = self.sim.plan.workload.is_merged() && self.sim.plan.workload.is_causal();
+        let has_expired = |listed: &&Listed| listed.versions.iter().any(|version| version.is_absent(now_ms));
+        let to_read: Vec<Key> =
+            found.iter().filter(has_expired).filter(|_| is_merged).map(|listed| listed.key.clone()).collect();
+        found.iter_mut().for_each(|listed| listed.versions.retain(|version| !version.is_absent(now_ms)));
+        found.retain(|listed| !listed.versions.is_empty());
+        let (reads, filtered_reads) = (self.sim.history.events.len(), self.sim.history.filtered_reads.len());
+        if divisor.is_some() {
+            self.check_filtered_copy(node, &span, &found, &to_read, caught_up_us);
+        } else {
+            let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
+            let request = Request::new(Operation::List(listing));
+            let ticket = self.clients.register(None, node, (request, Vec::new()), &mut self.sim);
+            let count = found.len() as u64;
+            self.replied(node, ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
+        }
+        let SimState { history, keys, .. } = &mut self.sim;
+        let new = history.events[reads..].iter_mut().chain(&mut history.filtered_reads[filtered_reads..]);
+        new.filter(|read| to_read.contains(&keys[read.key])).for_each(|read| read.ended = None);
+        to_read.iter().for_each(|_| _ = self.sim.excuses(Excuse::MergedExpiry, true));
+        self.count_for(watched::NAME);
     }
 }
