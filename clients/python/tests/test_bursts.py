@@ -30,6 +30,8 @@ def test_a_stuck_write_holds_back_those_beyond_its_window(monkeypatch):
             with pytest.raises(errors.Busy) as raised:
                 await client.options(timeout=0.05).put("k", "late")
             assert not raised.value.may_have_happened and b"120" not in ids
+            with pytest.raises(errors.Busy):
+                await client.options(timeout=0.05).put_many({"cold": "batch", "k": "batch"})
             woken.set()
             await asyncio.gather(*puts)
             assert age_of(ids[b"120"]) < age_of(ids[b"1"]) - 0.02

@@ -46,6 +46,8 @@ test("a write that is stuck holds back those beyond its window, which get their 
   await Promise.all(puts.slice(1, 120));
   const hasty = client.options({ timeoutMs: 20 }).put("k", "late");
   await assert.rejects(hasty, { name: "Busy", mayHaveHappened: false });
+  const batch = client.options({ timeoutMs: 20 }).putMany(Object.entries({ cold: "batch", k: "batch" }));
+  await assert.rejects(batch, { name: "Busy", mayHaveHappened: false });
   await eventually("the window is full", () => times.length === 120);
   const woken = Date.now();
   wake();

@@ -312,12 +312,9 @@ impl Client {
         let routes = self.routes();
         let kind = self.kind_of(&operation, routes.as_deref());
         // The request id is made only after this wait. Nodes take an old id for that of a retry.
-        let _place = match keys_of(&operation).next() {
-            Some(key) if retry != Retry::Read && kind != Some(KeyspaceKind::Plain) => {
-                Some(self.queues.admit_write(key, timeout_of(deadline)).await?)
-            }
-            _ => None,
-        };
+        let may_be_linearizable = retry != Retry::Read && kind != Some(KeyspaceKind::Plain);
+        let keys = keys_of(&operation).filter(|_| may_be_linearizable).collect();
+        let _places = self.queues.admit_write(keys, timeout_of(deadline)).await?;
         let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
         if let Some(options) = read_options(&mut operation) {

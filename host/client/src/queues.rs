@@ -40,20 +40,27 @@ impl Default for Queues {
     }
 }
 
-fn name_of(key: &Key) -> impl Hash {
+fn name_of(key: &Key) -> impl Hash + Ord {
     (keyspace_of(key), &key.partition_key, &key.sort_key)
 }
 
 impl Queues {
-    /// Waits until a write of `key` may be sent.
-    pub(crate) async fn admit_write(&self, key: &Key, limit: Duration) -> Result<Place<'_>, Error> {
-        let mut place = self.writes.join(name_of(key));
-        if place.wait(limit).await {
-            return Ok(place);
+    /// Waits until a write of `keys` may be sent. All writes take their places in one order, so two batches never wait
+    /// for each other.
+    pub(crate) async fn admit_write(&self, mut keys: Vec<&Key>, limit: Duration) -> Result<Vec<Place<'_>>, Error> {
+        keys.sort_unstable_by_key(|key| name_of(key));
+        keys.dedup_by_key(|key| name_of(key));
+        let mut places = Vec::with_capacity(keys.len());
+        for key in keys {
+            let mut place = self.writes.join(name_of(key));
+            if !place.wait(limit).await {
+                let message = "the write waited too long behind others of this client and key, and was not sent. \
+                               Nothing was changed; send fewer at once";
+                return Err(refusal(Code::ResourceExhausted, "BUSY", message).into());
+            }
+            places.push(place);
         }
-        let message = "the write waited too long behind others of this client and key, and was not sent. Nothing was \
-                       changed; send fewer at once";
-        Err(refusal(Code::ResourceExhausted, "BUSY", message).into())
+        Ok(places)
     }
 
     /// Waits for the earlier losers of `key`, as long as one of them ends in each period `limit`.
@@ -184,10 +191,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_that_waits_too_long_has_changed_nothing() {
-        let (queues, key) = (Queues::default(), Key::default());
-        let _running = Vec::from_iter((0..WRITES_MAX).map(|_| queues.writes.join(name_of(&key))));
-        let error = queues.admit_write(&key, Duration::ZERO).await.unwrap_err();
+    async fn a_write_that_waits_too_long_for_one_of_its_keys_has_changed_nothing() {
+        let (queues, cold) = (Queues::default(), Key::default());
+        let hot = Key { partition_key: "hot".into(), ..Key::default() };
+        let running = Vec::from_iter((0..WRITES_MAX).map(|_| queues.writes.join(name_of(&hot))));
+        let error = queues.admit_write(vec![&cold, &hot], Duration::ZERO).await.unwrap_err();
         assert_eq!((error.reason(), error.may_have_happened()), ("BUSY", false));
+        drop(running);
+        assert_eq!(queues.admit_write(vec![&hot, &cold, &hot], Duration::ZERO).await.unwrap().len(), 2);
     }
 }

@@ -3,12 +3,13 @@
 import copy
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
+from contextlib import AsyncExitStack
 from dataclasses import KW_ONLY, dataclass, replace
 from datetime import datetime
 
 from . import errors
 from ._arguments import Data, Key, expires_ms, to_bytes, to_condition
-from ._calls import Call, Repeat, Scope, get
+from ._calls import Call, Repeat, Scope, get, take_places
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes, record_of, written_of
 from ._transport.failures import error_of
@@ -117,7 +118,8 @@ async def _send(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -
     else:
         method, request = "Batch", kv.BatchRequest(items=[item.item for item in items], options=options)
     outcomes = Outcomes()
-    async with scope.turn(request.options):
+    async with scope.turn(request.options), AsyncExitStack() as places:
+        await take_places(scope, places, [item.item.key for item in items])
         call = Call(scope, KV + method, request, request.options, Repeat.IF_LINEARIZABLE)
         while True:
             try:

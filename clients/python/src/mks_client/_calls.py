@@ -5,8 +5,8 @@ through any node: in linearizable keyspaces, and for data types. The caller can 
 `idempotent`. A write that may be repeated does not wait for a frozen node.
 """
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import lru_cache
@@ -334,15 +334,21 @@ async def write_key(
     scope: Scope, path: str, request: Message, options: kv.WriteOptions, repeat: Repeat, key: kv.Key
 ) -> bytes:
     """Sends a write when the client has few enough others on their way to its key."""
+    with ExitStack() as places:
+        await take_places(scope, places, [key])
+        return await Call(scope, path, request, options, repeat, key).send()
+
+
+async def take_places(scope: Scope, places: ExitStack | AsyncExitStack, keys: Iterable[kv.Key]) -> None:
+    """Waits for a place in the window of each key. All writes take them in one order, so none waits in a circle."""
     definition = scope.nodes.discovery.definitions.get(scope.keyspace)
     if definition is not None and not definition.linearizable:
-        return await Call(scope, path, request, options, repeat, key).send()
-    with scope.nodes.writes.place(key.SerializeToString()) as place:
-        if not await place.wait(scope.timeout):
+        return
+    for name in sorted({key.SerializeToString() for key in keys}):
+        if not await places.enter_context(scope.nodes.writes.place(name)).wait(scope.timeout):
             raise errors.Busy(
                 "the write waited too long behind others of this client and key, and was not sent; send fewer at once"
             )
-        return await Call(scope, path, request, options, repeat, key).send()
 
 
 async def get(scope: Scope, key: kv.Key) -> Record:

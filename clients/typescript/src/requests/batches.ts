@@ -43,7 +43,7 @@ import { Kv } from "../transport/methods.js";
 import { Backoff, now } from "../waiting.js";
 import { Call, send } from "./call.js";
 import { BOUNDS, type Bounds } from "./listings.js";
-import { inTurn, ownError, type Scope, writeOptions } from "./scope.js";
+import { inTurn, inWindow, ownError, type Scope, writeOptions } from "./scope.js";
 
 /** By default, a node takes 1,000 items and 16 MiB in one request. */
 export const ITEMS_MAX = 1_000;
@@ -132,7 +132,7 @@ export async function batch(scope: Scope, items: (BatchPut | BatchDelete)[], ttl
 async function writePart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
   const end = now() + scope.timeoutMs;
   const backoff = new Backoff();
-  await inTurn(scope, () => sendPart(scope, writes, ttl));
+  await sendInTurn(scope, writes, ttl);
   if (!writes.some(isPostponed)) return;
   // Only the last item of a key is sent again. An earlier one would overwrite the later ones.
   const last = [...new Map(writes.map((write) => [keyId(write.item.key), write])).values()];
@@ -142,11 +142,16 @@ async function writePart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void>
     if (hurried.timeoutMs < RESEND_TIME_MIN) return;
     await scope.nodes.sleep(pause, scope.signal);
     try {
-      await inTurn(hurried, () => sendPart(hurried, again, ttl));
+      await sendInTurn(hurried, again, ttl);
     } catch (caught) {
       for (const write of again) write.result = ownError(scope, caught);
     }
   }
+}
+
+function sendInTurn(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
+  const keys = writes.map(({ item }) => item.key);
+  return inTurn(scope, () => inWindow(scope, keys, () => sendPart(scope, writes, ttl)));
 }
 
 function isStopped(result: Result): boolean {

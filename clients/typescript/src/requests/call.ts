@@ -53,7 +53,7 @@ export interface Plan<Request, Response> {
 export function send<Request, Response>(scope: Scope, plan: Plan<Request, Response>): Promise<Response> {
   const { key, repeat } = plan;
   const call = () => new Call(scope, plan).send();
-  return inTurn(scope, key && repeat !== "read" ? () => inWindow(scope, key, call) : call);
+  return inTurn(scope, key && repeat !== "read" ? () => inWindow(scope, [key], call) : call);
 }
 
 /** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */

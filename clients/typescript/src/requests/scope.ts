@@ -52,16 +52,21 @@ export async function inTurn<T>({ turns, timeoutMs, signal }: Scope, request: ()
   }
 }
 
-/** Runs a write when the client has few enough others on their way to its key. */
-export async function inWindow<T>(scope: Scope, key: kv.Key, write: () => Promise<T>): Promise<T> {
+/**
+ * Runs a write when the client has few enough others on their way to its keys. It takes all its places at once, so two
+ * batches never wait for each other.
+ */
+export async function inWindow<T>(scope: Scope, keys: kv.Key[], write: () => Promise<T>): Promise<T> {
   const { nodes, timeoutMs, signal } = scope;
-  if (!nodes.discovery.mayBeLinearizable(key.keyspace)) return write();
-  const place = nodes.writes.join(keyId(key));
+  if (!nodes.discovery.mayBeLinearizable(scope.keyspace)) return write();
+  const places = [...new Set(keys.map(keyId))].map((name) => nodes.writes.join(name));
   try {
-    if (place.admitted && !(await place.admitted.wait(timeoutMs, signal))) throw new Busy(WAITED_TOO_LONG);
+    for (const { admitted } of places) {
+      if (admitted && !(await admitted.wait(timeoutMs, signal))) throw new Busy(WAITED_TOO_LONG);
+    }
     return await write();
   } finally {
-    place.leave();
+    for (const place of places) place.leave();
   }
 }
 
