@@ -148,6 +148,8 @@ def test_a_document_takes_patches_and_answers_pointers(keyspace):
     assert (order.get("/items/0"), order.get("/absent")) == (1.5, None)
     with pytest.raises(TypeError):
         order.patch('{"total": 1}')
+    with pytest.raises(ValueError, match="one value would be lost"):
+        order.replace({"address": {1: "number", "1": "text"}})
     with pytest.raises(errors.Invalid, match="Use document"):
         client.map("k").value()
 

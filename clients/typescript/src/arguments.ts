@@ -19,7 +19,7 @@ export function described(value: unknown): string {
   if (typeof value === "string") return value ? "this string" : "an empty string";
   if (typeof value === "bigint") return `${value}n`;
   if (typeof value === "function") return "a function";
-  return value && typeof value === "object" ? `this ${value.constructor?.name ?? "object"}` : String(value);
+  return value && typeof value === "object" ? `this ${value.constructor?.name || "object"}` : String(value);
 }
 
 export function must(expected: string, holds: (value: unknown) => boolean): Check {

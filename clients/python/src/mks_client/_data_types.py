@@ -2,6 +2,7 @@
 
 import json
 import operator
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, ClassVar
@@ -184,11 +185,11 @@ class AsyncDocument(_Value):
     ) -> None:
         """Applies a merge patch: None removes a field, a dict changes its fields, and any other value replaces it."""
         # A patch that is JSON text already would replace the whole document by a string.
-        await self._apply(json.dumps(checked(patch, dict, "a patch"), allow_nan=False), ttl, request_id)
+        await self._apply(_to_json(checked(patch, dict, "a patch")), ttl, request_id)
 
     async def replace(self, document: Any, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Replaces the whole document. Here None is a value."""
-        await self._apply("replace " + json.dumps(document, allow_nan=False), ttl, request_id)
+        await self._apply("replace " + _to_json(document), ttl, request_id)
 
     async def get(self, pointer: str) -> Any:
         """The part that a JSON pointer such as `/address/city` names, or None."""
@@ -197,6 +198,19 @@ class AsyncDocument(_Value):
     async def value(self) -> Any:
         """The whole document, or None if the key is absent."""
         return await self.get("")
+
+
+def _to_json(document: object) -> str:
+    """Like `json.dumps`, but refuses two keys that become one name, such as 1 and "1"."""
+    text = json.dumps(document, allow_nan=False)
+    json.loads(text, object_pairs_hook=_check_names)
+    return text
+
+
+def _check_names(fields: list[tuple[str, object]]) -> None:
+    for name, count in Counter(name for name, _ in fields).items():
+        if count > 1:
+            raise ValueError(f"two keys of a dict become the JSON name {name!r}, so one value would be lost")
 
 
 class AsyncMaximum(_Value):
