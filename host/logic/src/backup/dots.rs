@@ -3,7 +3,7 @@
 //! A sibling's dot follows from its record, its place in that record, and the restore. So a repeated or late write is
 //! the same version, whenever and wherever it arrives, and a reader can tell that a key lacks some of its siblings.
 
-use crate::model::context::Context;
+use crate::model::context::{Context, Span};
 use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::model::record::Record;
 use crate::model::version::Version;
@@ -29,6 +29,11 @@ impl SiblingDots {
         Dot { node: NodeId(0), incarnation, counter: number }
     }
 
+    /// The dots of the restore that has chosen `dot`, if that belongs to the same record.
+    fn of(self, dot: Dot) -> Option<Self> {
+        Some(Self { restore: dot.incarnation.0 as u32, ..self }).filter(|dots| dots.dot(dot.counter) == dot)
+    }
+
     /// The request id that carries the dot of the sibling `number` to its coordinator.
     pub(super) fn request_id(self, number: u64) -> u128 {
         u128::from(self.dot(number).incarnation.0) << 64 | u128::from(number)
@@ -37,8 +42,7 @@ impl SiblingDots {
     /// The dots with which to write the siblings `numbers` to a key that has the versions `present` and the context
     /// `seen`. Also returns whether they continue an interrupted restore, which may be another one than this.
     pub(super) fn adapted(self, numbers: &[u64], present: &[Version], seen: &Context) -> (Self, bool) {
-        let of = |version: &Version| Self { restore: version.dot.incarnation.0 as u32, ..self };
-        let begun = present.iter().find(|version| of(version).dot(version.dot.counter) == version.dot).map(of);
+        let begun = present.iter().find_map(|version| self.of(version.dot));
         let mut dots = begun.unwrap_or(self);
         // A dot that a client has superseded stays so.
         let is_spent = |dot: Dot| seen.covers(dot) && present.iter().all(|version| version.dot != dot);
@@ -46,6 +50,16 @@ impl SiblingDots {
             dots.restore = dots.restore.wrapping_add(1);
         }
         (dots, begun == Some(dots) && numbers.iter().any(|number| !seen.covers(dots.dot(*number))))
+    }
+
+    /// Finds the siblings that two restores have written at once. All restores agree that the lower dot stays. Returns
+    /// the dots and the number of one sibling that stays, and the context of those that must go.
+    pub(super) fn doubles(self, present: &[Version]) -> Option<(Self, u64, Context)> {
+        let restored = || present.iter().map(|version| version.dot).filter(|dot| self.of(*dot).is_some());
+        let is_double = |dot: &Dot| restored().any(|other| other.counter == dot.counter && other < *dot);
+        let span = |Dot { node, incarnation, counter }| Span { node, incarnation, first: counter, last: counter };
+        let kept = restored().min().filter(|_| restored().any(|dot| is_double(&dot)))?;
+        Some((self.of(kept)?, kept.counter, restored().filter(is_double).map(span).collect()))
     }
 
     /// Removes these dots from a context, so that a write with it supersedes none of the restored siblings.

@@ -76,8 +76,10 @@ enum RestoreStage {
     Read,
     /// Sends the write with this index.
     Write(usize),
-    /// Reads the key again, to learn what its resolver has decided.
+    /// Reads the key again, to learn what its resolver has decided, and whether another undo has written it too.
     ReadBack,
+    /// Sends the write with this index again, to supersede the siblings that the key has twice.
+    RemoveDoubles(usize),
 }
 
 /// What the first read has found.
@@ -189,7 +191,7 @@ impl KeyRestore {
         let key = self.key.clone();
         let origin = if self.attempt.undo.is_some() { Origin::Undo } else { Origin::Restore };
         let request = |operation| Request { origin, ..Request::new(operation) };
-        let RestoreStage::Write(index) = self.stage else {
+        let (RestoreStage::Write(index) | RestoreStage::RemoveDoubles(index)) = self.stage else {
             let query = Bytes::new();
             let read = if self.writes.is_typed { Operation::View { key, query } } else { Operation::Get { key } };
             return Request { quorum: self.read_quorum, ..request(read) };
@@ -220,8 +222,10 @@ impl KeyRestore {
             (RestoreStage::Read, answer) => {
                 let present = self.take_read(answer);
                 let writes = self.decide(&present);
-                if !writes || self.attempt.undo.is_some_and(|undo| undo.is_dry_run) {
+                if self.attempt.undo.is_some_and(|undo| undo.is_dry_run) {
                     return Progress::Done(self.outcome);
+                } else if !writes {
+                    return self.remove_doubles(&present.versions);
                 }
                 // The present value could win over that of the backup.
                 if self.writes.kind == KeyspaceKind::ErasingResolver
@@ -237,16 +241,36 @@ impl KeyRestore {
                 self.context = None;
                 RestoreStage::Write(index + 1)
             }
-            (RestoreStage::Write(_), _) if self.reads_back => RestoreStage::ReadBack,
+            (RestoreStage::Write(_), _) if self.reads_back || self.dots.is_some() && self.attempt.undo.is_some() => {
+                RestoreStage::ReadBack
+            }
             (RestoreStage::ReadBack, Answer::Found { versions, .. })
-                if !versions.iter().any(|found| self.backup_has(found)) =>
+                if self.reads_back && !versions.iter().any(|found| self.backup_has(found)) =>
             {
                 let is_newer = self.backdated_after.is_some() && !versions.is_empty();
                 return Progress::Done(if is_newer { Restored::Kept } else { Restored::Overruled });
             }
-            (RestoreStage::Write(_) | RestoreStage::ReadBack, _) => return Progress::Done(self.outcome),
+            (RestoreStage::ReadBack, Answer::Found { versions, .. }) => return self.remove_doubles(&versions),
+            (RestoreStage::Write(_) | RestoreStage::ReadBack | RestoreStage::RemoveDoubles(_), _) => {
+                return Progress::Done(self.outcome);
+            }
         };
         Progress::Pending(self)
+    }
+
+    /// Ends the restore, unless `present` has siblings twice.
+    fn remove_doubles(self, present: &[Version]) -> Progress {
+        let doubles = self.dots.and_then(|dots| dots.doubles(present));
+        let index = |number| self.writes.all.iter().position(|write| write.number == number);
+        match doubles.and_then(|(dots, number, context)| Some((dots, index(number)?, context))) {
+            Some((dots, index, context)) => Progress::Pending(Self {
+                dots: Some(dots),
+                context: Some(context),
+                stage: RestoreStage::RemoveDoubles(index),
+                ..self
+            }),
+            None => Progress::Done(self.outcome),
+        }
     }
 
     /// Takes the error [`OpError::ConditionFailed`] of [`Self::request`]. `state` is the node's latest one.

@@ -311,3 +311,18 @@ fn a_repeated_undo_of_a_data_type_spares_the_operations_after_it() {
     cluster.run(2, Request { retried: true, ..again }).unwrap();
     assert_eq!(run(&mut cluster, view), before);
 }
+
+#[test]
+fn two_undos_at_once_leave_each_sibling_once() {
+    for steps in 1..4 {
+        let (mut cluster, cart) = (cluster(&Limits::default()), Key { keyspace: CARTS, ..key("k") });
+        let [first, second] = [(); 2].map(|()| first_write(&mut cluster, &cart, &["a", "b", "c"].map(Some)).1);
+        let first = advance(&mut cluster, first, steps);
+        for progress in [second, first] {
+            assert_eq!(outcome(&advance(&mut cluster, progress, 9)), Some(Restored::Written));
+        }
+        let mut values = values(&mut cluster, &cart);
+        values.sort();
+        assert_eq!(values, ["a", "b", "c"], "after {steps} steps");
+    }
+}
