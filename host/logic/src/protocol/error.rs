@@ -237,11 +237,12 @@ impl OpError {
             | Self::NotUpgraded { .. }
             | Self::Restoring { .. }
             | Self::Type { .. }
-            | Self::ValueRefused { .. }
+            | Self::ValueRefused { retried: false, .. }
             | Self::Inspector { .. } => WriteEffect::Nothing,
             Self::Timeout { write: true, .. }
             | Self::QuorumLost { write: true, .. }
             | Self::TooManySiblings { .. }
+            | Self::ValueRefused { retried: true, .. }
             | Self::InProgress
             | Self::EarlierAttempt { .. }
             | Self::Forgotten => WriteEffect::Unknown,

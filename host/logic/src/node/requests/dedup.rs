@@ -16,6 +16,9 @@
 //! reconnect, or while it hears too few owners, a node checks first attempts too. If the replicas that are absent are
 //! enough to apply a write among themselves, the check skips none of them.
 //!
+//! So among that many owners, a retry has left its claim with at least one. A first attempt therefore needs only their
+//! answers. It asks with the claim zero, which such an owner refuses; its next claim then waits for all.
+//!
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
 //! replica that does not answer. So does a member that has lost its receipts in a rebuild.
@@ -75,6 +78,8 @@ pub(crate) struct DedupOp {
     /// How many claims this request has made.
     claims: u8,
     unanswered: BTreeSet<NodeId>,
+    /// How many owners have no trace of another attempt.
+    clear_owners: usize,
     /// Whether a replica has the receipt of a put, but no trace of its version. It was purged, moved or lost there.
     is_gone: bool,
 }
@@ -114,7 +119,18 @@ impl Node {
             return Err(OpError::Forgotten);
         }
         let (began, unanswered) = (self.view.state.epoch, BTreeSet::new());
-        let op = DedupOp { request, key, write, began, id, claim: Hlc::ZERO, claims: 0, unanswered, is_gone: false };
+        let op = DedupOp {
+            request,
+            key,
+            write,
+            began,
+            id,
+            claim: Hlc::ZERO,
+            claims: 0,
+            unanswered,
+            clear_owners: 0,
+            is_gone: false,
+        };
         let tag = self.next_tag();
         let bytes = op.request.bytes();
         self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Dedup(op) });
@@ -128,33 +144,30 @@ impl Node {
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         if let OpKind::Dedup(op) = &mut taken.kind {
             op.unanswered = self.may_have_applied(step, &op.key, &op.request);
-            op.claim = claim;
+            let is_first = op.claims == 0 && !op.request.retried && !self.may_be_fenced(&op.request, op.id);
+            op.claim = if is_first { Hlc::ZERO } else { claim };
             op.claims += 1;
-            if op.claims == 1 && !op.request.retried && !self.may_be_fenced(&op.request, op.id) {
-                self.leave_out_other_side(op);
-            }
         }
         let tag = self.next_tag();
         self.ops.insert(tag, taken);
         self.send_claim(step, tag);
     }
 
-    /// Lets a first attempt go on without the regions that are cut off. A retry there that has skipped this node has
-    /// left its claim with the other owners here. They refuse the claim zero, and the next claim asks all regions.
-    fn leave_out_other_side(&self, op: &mut DedupOp) {
-        let state = &self.view.state;
-        let home = op.request.reach.home(state, self.view.me);
-        let is_beyond = |node: &NodeId| {
-            state.has_living(*node) && state.regions.of(*node) != home && self.claims.absent.contains_key(node)
-        };
-        if state.is_regional(op.key.keyspace) && op.unanswered.extract_if(.., is_beyond).count() > 0 {
-            op.claim = Hlc::ZERO;
-        }
+    /// Whether a first attempt may go on without the replicas that have not answered.
+    fn has_heard_enough(&self, now_us: MonoUs, op: &DedupOp) -> bool {
+        let owners = self.view.owners(self.view.place_of(&op.key), op.request.reach);
+        let is_silent = |node: &NodeId| !self.view.hears(now_us, *node) || self.view.is_away(now_us, *node);
+        op.claim == Hlc::ZERO
+            && op.clear_owners >= self.owners_to_apply(&op.key, &op.request, owners)
+            && op.unanswered.iter().all(is_silent)
     }
 
     /// Asks the replicas that have not answered. A timer repeats this, as answers get lost and replicas can be busy.
     pub(crate) fn send_claim(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
+        if !op.is_gone && self.has_heard_enough(step.now.mono_us, op) {
+            return self.finish_dedup(step, tag, None);
+        }
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
         // Ask this node's own replica last. It may answer at once, and that answer may end the operation before the
         // other replicas were asked.
@@ -212,9 +225,11 @@ impl Node {
     /// Counts a replica that has no version of an earlier attempt.
     fn count_without_version(&mut self, step: &mut Step<'_>, tag: Tag, replica: NodeId, is_gone: bool) {
         let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
-        op.unanswered.remove(&replica);
+        let is_owner = self.view.owners(self.view.place_of(&op.key), op.request.reach).has(replica);
+        op.clear_owners += usize::from(op.unanswered.remove(&replica) && is_owner);
         op.is_gone |= is_gone;
-        match (op.unanswered.is_empty(), op.is_gone) {
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get(&tag) else { return impossible() };
+        match (op.unanswered.is_empty() || self.has_heard_enough(step.now.mono_us, op), op.is_gone) {
             (true, true) => self.finish(step, tag, Err(OpError::Forgotten)),
             (true, false) => self.finish_dedup(step, tag, None),
             (false, _) => self.end_if_hopeless(step, tag),

@@ -156,7 +156,10 @@ impl Node {
         let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
             return impossible();
         };
-        if (request.operation.reads() || self.has_receipts(request)) && tried.len() < FORWARD_ATTEMPTS_MAX {
+        let may_lack_receipt = !self.is_typed_write(request) && self.claims.are_put_receipts_new(step.now.mono_us);
+        if (request.operation.reads() || self.has_receipts(request) && !may_lack_receipt)
+            && tried.len() < FORWARD_ATTEMPTS_MAX
+        {
             self.forward_to_next(step, tag, None);
         } else {
             self.finish(step, tag, Err(self.unknown_outcome(request)));

@@ -331,3 +331,18 @@ fn the_retry_of_a_causal_put_brings_back_no_deleted_value() {
     };
     assert_eq!(siblings_after_retry(delete), [""; 0]);
 }
+
+#[test]
+fn a_first_attempt_after_a_pause_does_not_wait_for_a_removed_member() {
+    let mut state = removed(0);
+    state.level = LEVEL;
+    let mut solo = Solo::member(1, &state);
+    solo.after(100);
+    solo.after(2_000);
+    let cart = Key { keyspace: CARTS, ..key("k") };
+    let out = solo.submit(Request { request_id: Some(uuid_v7(solo.now.wall_ms, 1)), ..put(&cart, "first") });
+    let Some((_, Message::Dedup { tag, claim: Hlc::ZERO, .. })) = sends(&out).pop() else { panic!("{out:?}") };
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(job)) if job.fresh)), "{out:?}");
+}

@@ -1,6 +1,6 @@
 //! What a node keeps in memory to deduplicate retries: claims, absent members, and its own pauses.
 
-use crate::cluster::{RingDigest, State};
+use crate::cluster::{PUT_RECEIPTS_LEVEL, RingDigest, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::NodeId;
 use crate::model::time::{Hlc, MonoUs};
@@ -42,6 +42,8 @@ pub(crate) struct Claims {
     linked: MonoUs,
     /// Set if this node may have lost receipts that retries still need: when this process began to store them.
     receipts_since: Option<MonoUs>,
+    /// When this process has seen the cluster reach [`PUT_RECEIPTS_LEVEL`].
+    upgraded_us: Option<MonoUs>,
 }
 
 impl Claims {
@@ -63,6 +65,7 @@ impl Claims {
             dedup_until: 0,
             linked: 0,
             receipts_since: None,
+            upgraded_us: None,
         }
     }
 
@@ -83,6 +86,11 @@ impl Claims {
             self.evicted = self.evicted.max(self.latest.remove(&oldest).map_or(Hlc::ZERO, |(claim, _)| claim));
         }
         Ok(())
+    }
+
+    /// Whether an owner may have taken a put before it knew that puts leave receipts.
+    pub(crate) fn are_put_receipts_new(&self, now_us: MonoUs) -> bool {
+        self.upgraded_us.is_some_and(|since_us| now_us < since_us + KEPT_MS * 1_000)
     }
 
     /// Whether this replica may still apply an attempt of an operation. False once a later attempt has fenced it off.
@@ -107,6 +115,9 @@ impl Node {
         if starts && let Some(rebuild) = self.view.state.rebuilds.latest.get(&self.view.me) {
             let is_recent = !rebuild.waits.is_empty() || now_ms.abs_diff(rebuild.receipts_lost_ms) <= 2 * KEPT_MS;
             self.claims.receipts_since = (rebuild.receipts_lost_ms != 0 && is_recent).then_some(now.mono_us);
+        }
+        if !starts && before.level < PUT_RECEIPTS_LEVEL && self.view.state.level >= PUT_RECEIPTS_LEVEL {
+            self.claims.upgraded_us = Some(now.mono_us);
         }
         let ring_digest = self.view.ring_digests.of(self.view.state.epoch);
         if self.claims.ring.0 != ring_digest {

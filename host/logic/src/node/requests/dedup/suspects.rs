@@ -44,7 +44,7 @@ impl Node {
     }
 
     /// The fewest `owners` that can apply a write while they reach no other one.
-    fn owners_to_apply(&self, key: &Key, request: &Request, owners: Owners<'_>) -> usize {
+    pub(super) fn owners_to_apply(&self, key: &Key, request: &Request, owners: Owners<'_>) -> usize {
         if self.is_crdt(key) {
             return usize::from(owners.r);
         }

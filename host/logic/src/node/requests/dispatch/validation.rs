@@ -188,11 +188,7 @@ impl Node {
         }
         let retried = request.retried || self.attempts.last(id).may_have_written();
         Err(match error {
-            OpError::ValueRefused { reason, .. } => {
-                // This error says itself that an earlier attempt may have written.
-                self.ops.unknown_outcomes.remove(&waiter);
-                OpError::ValueRefused { reason, retried }
-            }
+            OpError::ValueRefused { reason, .. } => OpError::ValueRefused { reason, retried },
             other => other,
         })
     }
