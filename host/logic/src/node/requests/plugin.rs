@@ -70,11 +70,16 @@ pub(crate) enum PluginCall {
 #[derive(Debug)]
 enum PendingCall {
     View,
-    /// The resolver plugin is merging the siblings in `versions`.
-    Merge {
-        versions: Vec<Version>,
-        context: Option<Context>,
-    },
+    /// The resolver plugin is merging these siblings.
+    Merge(Rivals),
+}
+
+/// What the quorum read of a get has found, as in [`Answer::Found`].
+#[derive(Debug)]
+struct Rivals {
+    versions: Vec<Version>,
+    context: Option<Context>,
+    latest: Hlc,
 }
 
 impl PluginOp {
@@ -160,7 +165,7 @@ impl Node {
             };
         match &op.call {
             PluginCall::View(text) => self.start_view(step, tag, &versions, text.clone()),
-            PluginCall::Merge => self.start_merge(step, tag, versions, context),
+            PluginCall::Merge => self.start_merge(step, tag, Rivals { versions, context, latest }),
             PluginCall::Touch => self.touch(step, tag, versions, latest),
             PluginCall::KeepTtl(value) => self.put_keeping_ttl(step, tag, &versions, value.clone()),
             PluginCall::Apply(action, dedup) => {
@@ -233,7 +238,8 @@ impl Node {
     }
 
     /// Calls the resolver to merge siblings. Replies at once if there is nothing to merge or no active resolver.
-    fn start_merge(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, context: Option<Context>) {
+    fn start_merge(&mut self, step: &mut Step<'_>, tag: Tag, rivals: Rivals) {
+        let versions = &rivals.versions;
         let policy = self.plugin_policy(tag).filter(|policy| policy.role.sees_values());
         let resolver = policy.map_or(ResolverHash::NONE, |policy| policy.resolver);
         let wall_ms = self.view.time_passed(step.now).unix_ms();
@@ -245,33 +251,25 @@ impl Node {
         }
         if !needs_merge || is_busy {
             let lack = if is_busy { ResolveError::NoSpace(String::new()) } else { ResolveError::Unknown(resolver) };
-            return self.finish_merge(step, tag, versions, context, Err(lack));
+            return self.finish_merge(step, tag, rivals, Err(lack));
         }
         let (Some(Op { kind: OpKind::Plugin(op), .. }), Some(policy)) = (self.ops.get(&tag), policy) else {
             return impossible();
         };
-        let input = PluginInput::merge(policy, &op.key, &versions);
-        self.call_plugin(step, tag, resolver, input, PendingCall::Merge { versions, context });
+        let input = PluginInput::merge(policy, &op.key, versions);
+        self.call_plugin(step, tag, resolver, input, PendingCall::Merge(rivals));
     }
 
     /// Answers a get with what the resolver has made of the `rivals`.
-    fn finish_merge(
-        &mut self,
-        step: &mut Step<'_>,
-        tag: Tag,
-        rivals: Vec<Version>,
-        context: Option<Context>,
-        merged: Result<Merged, ResolveError>,
-    ) {
+    fn finish_merge(&mut self, step: &mut Step<'_>, tag: Tag, rivals: Rivals, merged: Result<Merged, ResolveError>) {
+        let Rivals { versions: rivals, context, latest } = rivals;
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
         let wall_ms = self.view.time_passed(step.now).unix_ms();
         let is_overloaded = matches!(merged, Err(ResolveError::NoSpace(_)));
         let visible = |keyspace: &Keyspace| replica::visible(keyspace.policy(), &op.key, rivals, merged.ok(), wall_ms);
         match self.view.keyspace(op.key.keyspace).and_then(visible) {
             Err(OpError::NoVerdict { .. }) if is_overloaded => self.reject_busy(step, tag),
-            values => {
-                self.finish(step, tag, values.map(|versions| Answer::Found { versions, context, latest: Hlc::ZERO }))
-            }
+            values => self.finish(step, tag, values.map(|versions| Answer::Found { versions, context, latest })),
         }
     }
 
@@ -307,7 +305,7 @@ impl Node {
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
         let output = match &mut op.pending {
-            Some(PendingCall::Merge { versions, .. }) => output.of_last_call(versions),
+            Some(PendingCall::Merge(rivals)) => output.of_last_call(&mut rivals.versions),
             _ => output,
         };
         let reply = match (op.pending.take(), output) {
@@ -315,13 +313,13 @@ impl Node {
             (Some(PendingCall::View), PluginOutput::View(Err(TypeError::NoSpace(_)))) => {
                 return self.reject_busy(step, tag);
             }
-            (Some(PendingCall::Merge { .. }), PluginOutput::Merge(Err(ResolveError::NoSpace(_)))) if by_owners => {
+            (Some(PendingCall::Merge(_)), PluginOutput::Merge(Err(ResolveError::NoSpace(_)))) if by_owners => {
                 return self.reject_busy(step, tag);
             }
             (Some(PendingCall::View), PluginOutput::View(Ok(answer))) => Ok(Answer::Viewed { answer: Some(answer) }),
             (Some(PendingCall::View), PluginOutput::View(Err(error))) => Err(OpError::Type { error }),
-            (Some(PendingCall::Merge { versions, context }), PluginOutput::Merge(merged)) => {
-                return self.finish_merge(step, tag, versions, context, merged);
+            (Some(PendingCall::Merge(rivals)), PluginOutput::Merge(merged)) => {
+                return self.finish_merge(step, tag, rivals, merged);
             }
             _ => return,
         };
@@ -333,8 +331,8 @@ impl Node {
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         match op.pending.take() {
-            Some(PendingCall::Merge { versions, context }) if !by_owners => {
-                self.finish_merge(step, tag, versions, context, Err(ResolveError::NoSpace(String::new())));
+            Some(PendingCall::Merge(rivals)) if !by_owners => {
+                self.finish_merge(step, tag, rivals, Err(ResolveError::NoSpace(String::new())));
             }
             _ => self.reject_busy(step, tag),
         }

@@ -150,7 +150,7 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     let mut solo = solo();
     let words = Key { keyspace: WORDS, ..key("k") };
     let get = || Request::new(Operation::Get { key: words.clone() });
-    let found = |versions| Some(Ok(Answer::Found { versions, context: None, latest: Hlc::ZERO }));
+    let found = |versions| Some(Ok(Answer::Found { versions, context: None, latest: milk().written }));
     let out = read(&mut solo, get(), &record([milk()]), &record([milk()]));
     assert_eq!(reply(&out), found(vec![milk()]), "the owners agree");
     let job = plugin_job(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
