@@ -106,6 +106,9 @@ pub struct KeyRestore {
     condition: Option<Condition>,
     /// Under last-write-wins, an undo that must replace no newer value writes directly after this timestamp.
     backdated_after: Option<Hlc>,
+    /// Under a resolver, all writes but the last one get the timestamps after this one. So one that arrives late, from
+    /// an interrupted attempt, stays before the last write of the repeat.
+    leading_after: Option<Hlc>,
     reads_back: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
@@ -150,8 +153,13 @@ impl KeyRestore {
         };
         let is_backdated = is_undo && only_missing && writes.kind == KeyspaceKind::LastWriteWins;
         let may_need_delete = writes.kind == KeyspaceKind::ErasingResolver && !is_new;
-        let reads_first =
-            is_undo || only_missing || writes.has_siblings() || may_need_delete || !writes.has_value() && !is_new;
+        let reads_first = is_undo
+            || only_missing
+            || writes.has_siblings()
+            || may_need_delete
+            || writes.may_lose() && writes.all.len() > 1
+            || !writes.has_value() && !is_new;
+        let closed_at = closed.map_or(Hlc::ZERO, |restore| Hlc::from_ms(restore.since_ms));
         let overlapping = keyspace.n.min(state.quorum_width(keyspace.is_linearizable())) + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
@@ -162,6 +170,9 @@ impl KeyRestore {
             condition: needs_absence.then_some(Condition::Absent),
             // Writes that the read will not see are in later epochs, and so have higher timestamps.
             backdated_after: is_backdated.then(|| state.closed().clock),
+            // A resolver may prefer a backdated value to that of a client.
+            leading_after: (writes.may_lose() && !(is_undo && only_missing))
+                .then(|| state.closed().clock.max(closed_at)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             context: None,
             dots: (writes.has_siblings() && state.level >= RESTORED_DOTS_LEVEL)
@@ -205,7 +216,9 @@ impl KeyRestore {
         };
         let context = self.context.clone();
         let condition = self.condition;
-        let backdated_after = self.backdated_after;
+        let leading_after = self.leading_after.filter(|_| index + 1 < self.writes.all.len());
+        let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
+        let backdated_after = self.backdated_after.or(leading_after);
         let request = Request { expires_ms, context, condition, backdated_after, ..request(operation) };
         if self.writes.kind == KeyspaceKind::DataType && self.attempt.undo.is_some() {
             // A second replacement, or one that is still on its way, would remove the operations after the first.
@@ -227,11 +240,7 @@ impl KeyRestore {
                 } else if !writes {
                     return self.remove_doubles(&present.versions);
                 }
-                // The present value could win over that of the backup.
-                if self.writes.kind == KeyspaceKind::ErasingResolver
-                    && self.mode == RestoreMode::Over
-                    && !present.values.is_empty()
-                {
+                if self.needs_delete(&present) {
                     self.writes.all.insert(0, Write { value: None, expires_ms: 0, number: 0 });
                 }
                 RestoreStage::Write(0)
@@ -258,6 +267,15 @@ impl KeyRestore {
         Progress::Pending(self)
     }
 
+    /// Whether to put a delete before the writes, because the present value could win over that of the backup. A repeat
+    /// sends the delete in any case, so that its values are above a delete that is still on its way.
+    fn needs_delete(&self, present: &CurrentValues) -> bool {
+        self.writes.kind == KeyspaceKind::ErasingResolver
+            && self.mode == RestoreMode::Over
+            && self.writes.all.first().is_some_and(|first| first.value.is_some())
+            && (!present.values.is_empty() || self.attempt.repeats_since_ms.is_some())
+    }
+
     /// Ends the restore, unless `present` has siblings twice.
     fn remove_doubles(self, present: &[Version]) -> Progress {
         let doubles = self.dots.and_then(|dots| dots.doubles(present));
@@ -276,11 +294,13 @@ impl KeyRestore {
     /// Takes the error [`OpError::ConditionFailed`] of [`Self::request`]. `state` is the node's latest one.
     #[must_use]
     pub fn condition_failed(self, state: &State) -> Progress {
-        if self.backdated_after.is_none() {
+        if self.backdated_after.or(self.leading_after).is_none() {
             return Progress::Done(Restored::Kept);
         }
         // Tombstone GC has passed the timestamp. The key must be read again before it gets a later one.
-        Progress::Pending(Self { stage: RestoreStage::Read, backdated_after: Some(state.closed().clock), ..self })
+        let raise = |after: Option<Hlc>| after.map(|after| after.max(state.closed().clock));
+        let (backdated_after, leading_after) = (raise(self.backdated_after), raise(self.leading_after));
+        Progress::Pending(Self { stage: RestoreStage::Read, backdated_after, leading_after, ..self })
     }
 
     fn take_read(&mut self, answer: Answer) -> CurrentValues {
@@ -288,6 +308,7 @@ impl KeyRestore {
             Answer::Found { versions, context, latest } => {
                 self.context = context;
                 self.backdated_after = self.backdated_after.map(|after| after.max(latest));
+                self.leading_after = self.leading_after.map(|after| after.max(latest));
                 let is_interrupted = self.adapt_dots(&versions);
                 CurrentValues { values: versions.iter().map(VisibleValue::of).collect(), versions, is_interrupted }
             }

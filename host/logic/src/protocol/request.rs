@@ -80,7 +80,7 @@ pub struct Request {
     /// their own conditions. A restore may also put the state of a data type only if its key is absent.
     pub condition: Option<Condition>,
     pub origin: Origin,
-    /// For the put of an undo under last-write-wins: it gets the timestamp directly after this one, and loses ties.
+    /// For a put or a delete of a restore or an undo: it gets the timestamp directly after this one, and loses ties.
     pub backdated_after: Option<Hlc>,
     /// For a put: the validator that has accepted its value, on this node or on the one that forwarded it.
     pub validated_by: Option<Box<ResolverHash>>,

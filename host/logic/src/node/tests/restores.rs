@@ -300,6 +300,44 @@ fn a_late_copy_of_a_restored_sibling_neither_doubles_it_nor_brings_it_back() {
     assert_eq!(values(&mut cluster, &cart), ["client"]);
 }
 
+/// Begins to restore `values`, and returns the first write without sending it.
+fn interrupted_write(cluster: &mut TestCluster, key: &Key, values: &[Option<&str>]) -> Request {
+    let progress = begin(cluster, key, values, None);
+    let Progress::Pending(restore) = advance(cluster, progress, 1) else { panic!("there is nothing to write") };
+    restore.request()
+}
+
+#[test]
+fn a_late_delete_of_an_interrupted_restore_spares_the_value_of_the_repeat() {
+    let mut cluster = cluster(&Limits::default());
+    let first = cluster.state.keyspaces[&FIRST].clone();
+    let keyspace = Keyspace { name: "erasing".into(), mode: KeyspaceMode::PlainErasing, ..first };
+    cluster.apply(&Entry::CreateKeyspace { keyspace });
+    let key = Key { keyspace: cluster.state.keyspace("erasing").unwrap().0, ..key("k") };
+    run(&mut cluster, put(&key, "existing")).unwrap();
+    close_existing(&mut cluster, key.keyspace, RestoreMode::Over);
+    let late = interrupted_write(&mut cluster, &key, &[Some("backup")]);
+    assert!(matches!(late.operation, Operation::Delete { .. }), "{late:?}");
+    assert_eq!(restore(&mut cluster, &key, &[Some("backup")], 9), Some(Restored::Written));
+    cluster.run(2, late).unwrap();
+    open(&mut cluster, key.keyspace);
+    assert_eq!(values(&mut cluster, &key), ["backup"]);
+}
+
+#[test]
+fn a_late_write_of_an_open_conflict_keeps_its_place_in_the_order() {
+    let (mut cluster, key) = (cluster(&Limits::default()), Key { keyspace: FIRST, ..key("k") });
+    close_existing(&mut cluster, FIRST, RestoreMode::Over);
+    let late = interrupted_write(&mut cluster, &key, &[Some("a"), Some("b")]);
+    let progress = begin(&cluster, &key, &[Some("a"), Some("b")], None);
+    let Progress::Pending(repeat) = advance(&mut cluster, progress, 2) else { panic!("a value is missing") };
+    let [last, late] = [repeat.request(), late].map(|request| match run(&mut cluster, request) {
+        Ok(Answer::Written { written, .. }) => written,
+        other => panic!("{other:?}"),
+    });
+    assert!(late < last, "{late:?} is not before {last:?}");
+}
+
 #[test]
 fn a_repeated_undo_of_a_data_type_spares_the_operations_after_it() {
     let (mut cluster, key) = (cluster(&Limits::default()), Key { keyspace: TALLIES, ..key("k") });
