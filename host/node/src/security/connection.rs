@@ -8,7 +8,7 @@ use mks_format::fault::{Fault, Reason};
 use mks_logic::model::id::NodeId;
 use mks_os::clock::wall_ms;
 use mks_os::dns;
-use mks_tls::{Certificate, Port, Stream};
+use mks_tls::{Certificate, Name, Port, Stream};
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,10 @@ const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 /// address's `Arc`, so the reference count shows whether the address is still connected.
 pub(super) type PlainClients = LruMap<(Port, IpAddr), Arc<()>>;
 
+/// The certificates with which users have recently connected, by user and end in Unix seconds. The `Arc` counts the open
+/// connections, as in [`PlainClients`].
+pub(super) type UserCertificates = LruMap<(String, u64), Arc<()>>;
+
 /// What a node knows about the other side of an accepted connection.
 #[derive(Debug)]
 pub struct Connection {
@@ -39,6 +43,7 @@ pub struct Connection {
     pub(super) has_logged_in: AtomicBool,
     challenge: OnceLock<String>,
     plain: OnceLock<Arc<()>>,
+    user_certificate: OnceLock<Arc<()>>,
 }
 
 impl Connection {
@@ -52,6 +57,7 @@ impl Connection {
             has_logged_in: AtomicBool::new(false),
             challenge: OnceLock::new(),
             plain: OnceLock::new(),
+            user_certificate: OnceLock::new(),
         }
     }
 
@@ -125,6 +131,12 @@ impl Security {
             })?;
         connection.is_tls = stream.plain().is_none();
         connection.certificate = self.end_at_revocation(&mut stream);
+        if let Some(Certificate { name: Some(Name::User(user)), key, not_after_s, .. }) = &connection.certificate
+            && !self.is_revoked(*key)
+        {
+            let note_use = || Arc::clone(self.user_certificates.lock().touch((user.clone(), *not_after_s), wall_ms()));
+            connection.user_certificate.get_or_init(note_use);
+        }
         Ok((stream, Arc::new(connection)))
     }
 

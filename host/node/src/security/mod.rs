@@ -29,7 +29,7 @@ pub use permit::{Action, Permit};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use audit::{Audit, AuditedCall};
 use bearer::Signer;
-use connection::PlainClients;
+use connection::{PlainClients, UserCertificates};
 use files::Blocklist;
 use mks_format::keys::ClusterKeys;
 use mks_logic::cluster::State;
@@ -62,6 +62,7 @@ pub struct Security {
     audit: Audit,
     would_refuse: Mutex<LruMap<AuditedCall, u64>>,
     plain: Mutex<PlainClients>,
+    user_certificates: Mutex<UserCertificates>,
     counters: Counters,
 }
 
@@ -90,6 +91,7 @@ impl Security {
             audit: Audit::new(node, &settings),
             would_refuse: Mutex::default(),
             plain: Mutex::default(),
+            user_certificates: Mutex::default(),
             counters: Counters::default(),
             settings,
         }))

@@ -2,6 +2,7 @@
 //! refused if it were enforced.
 
 use super::Security;
+use super::connection::UserCertificates;
 use super::settings::setting_of;
 use crate::observe::metrics::SampleKind::{Counter, Gauge};
 use crate::observe::metrics::{Sample, plain};
@@ -19,6 +20,9 @@ const EXPIRY_WARNING_S: u64 = 30 * 86_400;
 const TRIAL_SHOWN_MS: u64 = 3_600_000;
 const PLAIN_SHOWN_MS: u64 = 600_000;
 const PLAIN_SHOWN_MAX: usize = 10;
+/// How long a user's certificate counts as in use after a connection. A weekly job must not slip through.
+const IN_USE_MS: u64 = 8 * 86_400_000;
+const USERS_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
@@ -26,6 +30,30 @@ pub(super) struct Counters {
     pub(super) refused: AtomicU64,
     pub(super) would_refuse: AtomicU64,
     pub(super) rate_limited: AtomicU64,
+}
+
+/// Names the certificates in use that expire soon. One is replaced if it has no open connection, and its user has since
+/// come with a later one.
+fn ending_certificates(certificates: &UserCertificates, now_ms: u64) -> Option<String> {
+    let now_s = now_ms / 1_000;
+    let ending = certificates.iter().filter(|((user, end_s), used)| {
+        let is_replaced = || {
+            let mut later =
+                certificates.iter().filter(|((other, other_end_s), _)| other == user && other_end_s > end_s);
+            later.any(|(_, other)| other.last_ms >= used.last_ms)
+        };
+        let is_recent = || *end_s >= now_s && used.is_within(IN_USE_MS, now_ms) && !is_replaced();
+        *end_s < now_s + EXPIRY_WARNING_S && (Arc::strong_count(&used.value) > 1 || is_recent())
+    });
+    let named: Vec<_> = ending.map(|((user, end_s), _)| format!("{user} on {} UTC", moment(end_s * 1_000))).collect();
+    let more = if named.len() > USERS_SHOWN_MAX { " and more" } else { "" };
+    (!named.is_empty()).then(|| {
+        format!(
+            "certificates that users connect with expire: {}{more}. New connections fail from then on. Run `mks cert \
+             renew`, and copy the files to those clients",
+            named[..named.len().min(USERS_SHOWN_MAX)].join(", ")
+        )
+    })
 }
 
 impl Security {
@@ -67,6 +95,8 @@ impl Security {
                 warnings.push(code.warn(text, "mks cert renew secure"));
             }
         }
+        let ending = ending_certificates(&self.user_certificates.lock(), wall_ms());
+        warnings.extend(ending.map(|text| Code::CertificateExpires.warn(text, "mks cert renew secure")));
         if let Some(name) = &tls.shared_ca {
             let text = format!(
                 "tls.ca has the CA {name:?}, which signs intermediate CAs. A user or node of any of them is accepted \
@@ -156,5 +186,28 @@ impl Security {
             )
         }));
         samples
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_S: u64 = 86_400;
+
+    #[test]
+    fn an_ending_certificate_is_named_until_its_user_has_replaced_it() {
+        let mut certificates = UserCertificates::default();
+        certificates.touch(("admin".into(), 700 * DAY_S), 1);
+        assert_eq!(ending_certificates(&certificates, 1), None);
+        let connection = Arc::clone(certificates.touch(("shop".into(), 20 * DAY_S), 2));
+        certificates.touch(("shop".into(), 700 * DAY_S), 3);
+        let named = ending_certificates(&certificates, 4).unwrap();
+        assert!(named.contains("expire: shop on 1970-01-21") && !named.contains("admin"), "{named}");
+        drop(connection);
+        assert_eq!(ending_certificates(&certificates, 4), None);
+        certificates.touch(("shop".into(), 20 * DAY_S), 5);
+        assert!(ending_certificates(&certificates, 6).is_some(), "another machine still has the old one");
+        assert_eq!(ending_certificates(&certificates, 6 + IN_USE_MS), None);
     }
 }
