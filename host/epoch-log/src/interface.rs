@@ -42,10 +42,13 @@ pub enum ProposeError {
     Refused(#[from] Refusal),
     /// No majority of the voters is reachable. Reads and writes of data still work.
     #[error(
-        "no leader: the configuration can't change until a majority of the voters ({voters:?}) is up. Requests for \
-         data need no leader"
+        "no leader: the configuration can't change until {} is up. Requests for data need no leader",
+        majorities(voters)
     )]
-    NoLeader { voters: Vec<NodeId> },
+    NoLeader {
+        /// While the voters change, the present and the next ones each need a majority.
+        voters: Vec<Vec<NodeId>>,
+    },
     /// This node can't follow the log, so it has not proposed the entry.
     #[error("{0} can't store the change, because its disk is stalled or full. Nothing was changed. Ask another node")]
     Stalled(NodeId),
@@ -55,6 +58,13 @@ pub enum ProposeError {
          it"
     )]
     Timeout,
+}
+
+fn majorities(voters: &[Vec<NodeId>]) -> String {
+    match voters {
+        [present, next] => format!("a majority of both the present voters ({present:?}) and the next ones ({next:?})"),
+        _ => format!("a majority of the voters ({:?})", voters.concat()),
+    }
 }
 
 impl From<ProposeError> for Fault {

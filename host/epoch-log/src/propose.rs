@@ -8,6 +8,7 @@ use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::model::id::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, RaftMetrics};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -77,7 +78,8 @@ impl SharedLog {
                 Proposed::NotNow if Instant::now() < deadline => sleep(RETRY).await,
                 Proposed::NotNow if self.is_stalled() => return Err(ProposeError::Stalled(self.options.node)),
                 Proposed::NotNow => {
-                    let voters = self.metrics().membership_config.membership().voter_ids().map(NodeId).collect();
+                    let ids = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
+                    let voters = self.membership().membership().get_joint_config().iter().map(ids).collect();
                     return Err(ProposeError::NoLeader { voters });
                 }
             }

@@ -114,7 +114,7 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
             other => break other,
         }
     };
-    let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
+    let voters = vec![vec![NodeId(1), NodeId(2), NodeId(3)]];
     assert_eq!(refused, Err(ProposeError::NoLeader { voters }));
     assert_eq!(cluster.state(1), state);
     cluster.kill(1).await;

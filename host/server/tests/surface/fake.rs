@@ -548,7 +548,7 @@ impl EpochLog for FakeLog {
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         Box::pin(async move {
             if self.leader.lock().unwrap().is_none() {
-                return Err(ProposeError::NoLeader { voters: vec![NodeId(1), NodeId(2), NodeId(3)] });
+                return Err(ProposeError::NoLeader { voters: vec![vec![NodeId(1), NodeId(2), NodeId(3)]] });
             }
             let mut state = State::clone(&self.state.borrow());
             let applied = state.apply(&entry)?;
