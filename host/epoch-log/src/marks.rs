@@ -49,6 +49,7 @@ pub struct Marks {
     witness: Mutex<Witness>,
     witness_changed: Notify,
     refusal: watch::Sender<Option<OldCopy>>,
+    is_removed: watch::Sender<bool>,
 }
 
 impl Marks {
@@ -105,6 +106,15 @@ impl Marks {
     #[must_use]
     pub fn refusal(&self) -> watch::Receiver<Option<OldCopy>> {
         self.refusal.subscribe()
+    }
+
+    /// Records that a member knows this data directory as that of a removed node.
+    pub fn note_removal(&self) {
+        self.is_removed.send_replace(true);
+    }
+
+    pub(crate) fn removal(&self) -> watch::Receiver<bool> {
+        self.is_removed.subscribe()
     }
 
     /// Stores the peers' marks, so that this node is still a witness after a restart.

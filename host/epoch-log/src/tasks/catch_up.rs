@@ -66,6 +66,10 @@ async fn fetch(core: &SharedLog, from: NodeId) -> anyhow::Result<()> {
     let address = core.address_of(from).context("it has no address")?;
     let request = Fetch { cluster: *core.cluster.borrow(), to: from, message: core.options.node };
     let bytes: Option<Vec<u8>> = core.call(&address, Kind::Fetch, &request, FETCH_WAIT).await?;
+    // The other member has applied more of the log, and no entry but a removal ends a membership.
+    if bytes.is_none() && core.state.borrow().members.contains_key(&core.options.node) {
+        core.options.marks.note_removal();
+    }
     let fetched = AppliedState::decode(&bytes.context("it says that this node is no member")?)?;
     anyhow::ensure!(fetched.state.level <= core.options.level, "this release does not support its level");
     check_admissible(core, &fetched.state)?;

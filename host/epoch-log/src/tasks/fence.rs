@@ -6,6 +6,11 @@ use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use openraft::error::Fatal;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a leaving node that hears of its removal waits for the entry, which says whether it has left as asked.
+const LEFT_WAIT: Duration = Duration::from_secs(5);
 
 /// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
 /// directory, or if Raft has failed.
@@ -13,11 +18,19 @@ pub(crate) async fn watch_fences(core: Arc<SharedLog>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
     let mut refusal = core.options.marks.refusal();
+    let mut removal = core.options.marks.removal();
     let (mut granted, mut leaving) = (false, false);
     loop {
+        let is_removed = *removal.borrow_and_update();
+        if is_removed && leaving {
+            drop(timeout(LEFT_WAIT, state.wait_for(|state| state.removed.contains_key(&core.options.node))).await);
+        }
         let fence = fence_by(&core, &state.borrow_and_update(), &mut granted, &mut leaving);
         if let Some(fence) = fence {
             core.fence(fence);
+        }
+        if is_removed {
+            core.fence(Fence::MustStop(Refusal::Removed { node: core.options.node }.to_string()));
         }
         if let Some(old_copy) = *refusal.borrow_and_update() {
             core.fence(Fence::OldCopy(old_copy));
@@ -28,6 +41,7 @@ pub(crate) async fn watch_fences(core: Arc<SharedLog>) {
         tokio::select! {
             changed = state.changed() => if changed.is_err() { break },
             changed = refusal.changed() => if changed.is_err() { break },
+            changed = removal.changed() => if changed.is_err() { break },
             changed = metrics.changed() => if changed.is_err() { break },
         }
     }

@@ -1,7 +1,7 @@
 //! The server on the peer port. It passes frames (batches of messages) from other nodes to the event loop. It passes
 //! control calls, such as votes and join requests, to the Raft layer.
 
-use super::trust::challenge_of;
+use super::trust::{challenge_of, check_not_removed};
 use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
 use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
@@ -121,6 +121,7 @@ impl Peer for PeerService {
 
     async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
         let from = sender(&request)?;
+        check_not_removed(&self.handle.state.load(), from, request.metadata())?;
         let metrics = Arc::clone(&self.handle.metrics);
         let events = self.events.clone();
         let stopping = self.stopping.clone();

@@ -13,7 +13,7 @@ use crate::security::{Connection, Security};
 use blake3::Hash;
 use mks_epoch_log::marks::{self, Marks, OldCopy};
 use mks_format::keys::ClusterKeys;
-use mks_logic::cluster::{ACCESS_LEVEL, DiskHistory};
+use mks_logic::cluster::{ACCESS_LEVEL, DiskHistory, Refusal, Removed, State};
 use mks_logic::model::id::NodeId;
 use mks_tls::Name;
 use std::sync::Arc;
@@ -35,6 +35,9 @@ const RESPONSE: &str = "mks-response";
 const DISK: &str = "mks-disk-bin";
 /// The header with which a witness refuses an old copy of a data directory. It has the id of the witness.
 const WITNESS: &str = "mks-witness";
+
+/// The header with which a member refuses the stream of a removed node. It has the id of that node.
+const REMOVED: &str = "mks-removed";
 
 /// Signs outgoing peer calls and verifies incoming ones.
 #[derive(Clone, Debug)]
@@ -61,6 +64,22 @@ fn put(metadata: &mut MetadataMap, name: &'static str, text: &str) {
     if let Ok(value) = MetadataValue::try_from(text) {
         metadata.insert(name, value);
     }
+}
+
+fn shown_history(metadata: &MetadataMap) -> Option<DiskHistory> {
+    marks::decode(&metadata.get_bin(DISK)?.to_bytes().ok()?)
+}
+
+/// Refuses a caller that runs on the data directory of a removed node. A node of another cluster may have the same id.
+pub(super) fn check_not_removed(state: &State, from: NodeId, metadata: &MetadataMap) -> Result<(), Status> {
+    let is_its_directory =
+        |removed: &Removed| shown_history(metadata).is_some_and(|it| it.directory == removed.directory);
+    if !state.removed.get(&from).is_some_and(is_its_directory) {
+        return Ok(());
+    }
+    let mut status = Status::failed_precondition(Refusal::Removed { node: from }.to_string());
+    status.metadata_mut().insert(REMOVED, MetadataValue::from(from.0));
+    Err(status)
 }
 
 /// Extracts the authentication challenge, if any, from a gRPC error. A call that was challenged had no effect.
@@ -131,8 +150,7 @@ impl Trust {
     /// Refuses an authenticated call if its process runs on an old copy of a data directory. Returns the boot id of
     /// that process, unless it runs an earlier release.
     pub(super) fn check_disk(&self, from: NodeId, metadata: &MetadataMap) -> Result<Option<u128>, Status> {
-        let shown = metadata.get_bin(DISK).and_then(|value| value.to_bytes().ok());
-        let Some(history) = shown.and_then(|bytes| marks::decode::<DiskHistory>(&bytes)) else { return Ok(None) };
+        let Some(history) = shown_history(metadata) else { return Ok(None) };
         if !self.marks.is_old_copy(from, &history) {
             return Ok(Some(history.boot_id));
         }
@@ -142,8 +160,11 @@ impl Trust {
         Err(status)
     }
 
-    /// Stops this process if `status` is a witness's refusal of its data directory.
+    /// Stops this process if `status` is a refusal of its data directory.
     pub(super) fn note_refusal(&self, status: &Status) {
+        if text(status.metadata(), REMOVED).and_then(|id| id.parse().ok()) == Some(self.me.0) {
+            self.marks.note_removal();
+        }
         if let Some(witness) = text(status.metadata(), WITNESS).and_then(|id| id.parse().ok()).map(NodeId) {
             self.marks.note_refusal(OldCopy { node: self.me, witness });
         }
@@ -184,7 +205,6 @@ impl Trust {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::cluster::State;
     use mks_tls::{Certificate, KeyId, Port};
     use tokio::sync::watch;
 
