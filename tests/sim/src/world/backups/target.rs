@@ -137,7 +137,7 @@ impl TargetCluster {
         self.call_within(2 * DEADLINE_MS * MS, node, request)
     }
 
-    /// Sends a client's request until it succeeds. A retry of a put or a read goes to the same node, if it runs.
+    /// Sends a client's request until it succeeds. A retry of a plain put or a read goes to the same node, if it runs.
     fn insist(&mut self, mut request: Request) -> Result<Answer, String> {
         let mut node = None;
         let until = self.world.sim.now_us + PATIENCE_US;
@@ -160,7 +160,8 @@ impl TargetCluster {
             request.request_id.take_if(|_| is_forgotten && node.is_some_and(|node| self.has_timestamps_ahead(node)));
             request.retried = request.request_id.is_some();
             // Only an owner reports that a retry waits for a dead node. A node that forwards it just times out.
-            node.take_if(|_| matches!(request.operation, Operation::Apply { .. }));
+            let is_causal_write = self.workload.is_causal() && !request.operation.reads();
+            node.take_if(|_| is_causal_write || matches!(request.operation, Operation::Apply { .. }));
             // A node that was declared dead may run on, and refuses all requests.
             node = node.filter(|node| self.world.sim.log.state.has_living(*node));
         }
