@@ -16,7 +16,7 @@ impl State {
         let before = self.epoch;
         let change = self.change.as_ref().map(|change| (change.id, change.moving));
         let of_plugin = self.plugin_history_text(signed.entry);
-        let applied = self.dispatch(signed.entry)?;
+        let applied = self.dispatch(signed.entry, signed.at_ms)?;
         self.advance_regions();
         self.trim_rebuilds();
         self.close_drained_epochs();
@@ -42,7 +42,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
+    fn dispatch(&mut self, entry: &Entry, at_ms: u64) -> Result<Applied, Refusal> {
         self.check_bootstrapped(entry)?;
         match entry {
             Entry::Found { cluster, partition_bits, expect, resolver, resolver_hash } => {
@@ -97,7 +97,7 @@ impl State {
             Entry::DropKeyspace { keyspace, seen } => self.drop_keyspace(keyspace, *seen),
             Entry::PausePlugin { plugin, node, reason } => self.pause_plugin(*plugin, *node, reason),
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
-            Entry::Access { author, change } => self.change_access(author, change),
+            Entry::Access { author, change } => self.change_access(author, change, at_ms),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
                 self.record_drained_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)

@@ -3,7 +3,7 @@
 
 use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
-use crate::cluster::{ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State};
+use crate::cluster::{ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State, TOKEN_EVICTION_LEVEL};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -71,11 +71,12 @@ pub struct UserChange {
 
 impl State {
     /// Applies an access control change. The author's right is checked here, in log order, because the proposing node
-    /// may have had an outdated state.
+    /// may have had an outdated state. At a limit, the tokens that had expired by the proposer's time `at_ms` give way.
     pub(in crate::cluster) fn change_access(
         &mut self,
         author: &Credential,
         change: &AccessChange,
+        at_ms: u64,
     ) -> Result<Applied, Refusal> {
         ensure(self.level >= ACCESS_LEVEL, || "not all members run a release with users; upgrade them".to_string())?;
         let administers = self.access.rights(author).ok_or(Refusal::Forbidden)?.allows(Right::Users, "");
@@ -85,9 +86,17 @@ impl State {
         let mut next = self.access.clone();
         next.revision += 1;
         next.apply(change)?;
-        next.check_limits()?;
-        if let (false, AccessChange::AddToken(_, token)) = (administers, change) {
-            next.check_own_tokens(&token.user)?;
+        let own = match change {
+            AccessChange::AddToken(_, token) if !administers => Some(token.user.as_str()),
+            _ => None,
+        };
+        let at_ms = if self.level >= TOKEN_EVICTION_LEVEL { at_ms } else { 0 };
+        while let Err(refusal) =
+            next.check_limits().and_then(|()| own.map_or(Ok(()), |user| next.check_own_tokens(user)))
+        {
+            let user = own.filter(|user| next.tokens_of(user) > OWN_TOKENS_MAX);
+            let expired = next.first_expired(user, at_ms).ok_or(refusal)?;
+            next.tokens.remove(&expired);
         }
         self.access = next;
         Ok(Applied::Done)
@@ -112,11 +121,20 @@ impl Access {
         }
     }
 
+    fn tokens_of(&self, user: &str) -> usize {
+        self.tokens.values().filter(|token| token.user == user).count()
+    }
+
+    /// The token of `user`, or of anyone, that has expired first, if that was before `at_ms`.
+    fn first_expired(&self, user: Option<&str>, at_ms: u64) -> Option<u64> {
+        let owned = self.tokens.iter().filter(|(_, token)| user.is_none_or(|user| token.user == user));
+        owned.min_by_key(|(_, token)| token.expires_ms).filter(|(_, token)| token.expires_ms < at_ms).map(|(id, _)| *id)
+    }
+
     /// Limits the tokens that users create for themselves. Half of the cluster's limit is kept for administrators.
     fn check_own_tokens(&self, user: &str) -> Result<(), Refusal> {
-        let own = self.tokens.values().filter(|token| token.user == user).count();
-        ensure(own <= OWN_TOKENS_MAX, || {
-            format!("a user can create {OWN_TOKENS_MAX} tokens, expired ones included. Nothing was changed; revoke one")
+        ensure(self.tokens_of(user) <= OWN_TOKENS_MAX, || {
+            format!("a user can create {OWN_TOKENS_MAX} tokens. Nothing was changed; revoke one")
         })?;
         ensure(self.tokens.len() <= TOKENS_MAX / 2 && self.bytes() <= BYTES_MAX / 2, || {
             "the cluster has too many tokens for users to create more. Nothing was changed; ask an administrator".into()
@@ -242,7 +260,7 @@ impl Access {
             ("users", self.users.len(), USERS_MAX),
             ("roles", self.roles.len(), ROLES_MAX),
             ("grants in a role", self.roles.values().map(BTreeSet::len).max().unwrap_or(0), GRANTS_MAX),
-            ("tokens, expired ones included", self.tokens.len(), TOKENS_MAX),
+            ("tokens", self.tokens.len(), TOKENS_MAX),
             ("revoked keys", self.revoked.len(), REVOKED_MAX),
             ("bytes of users, roles and tokens", self.bytes(), BYTES_MAX),
         ];

@@ -191,3 +191,18 @@ fn users_cannot_use_up_the_tokens_of_a_cluster() {
     assert!(matches!(change_as(&mut state, &grace, token_of("grace", 21)), Err(Refusal::Invalid(_))));
     change(&mut state, token_of("grace", 21)).unwrap();
 }
+
+#[test]
+fn expired_tokens_give_way_at_a_limit_and_only_there() {
+    let mut state = State { level: crate::cluster::LEVEL, ..granting("read:orders") };
+    change(&mut state, Change::AddUser(user("grace", ""))).unwrap();
+    change(&mut state, token_of("grace", 100)).unwrap();
+    let mut add = |id: u64, at_ms| {
+        let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1_000 + id };
+        let entry = Entry::Access { author: ada(), change: Box::new(Change::AddToken(id, token)) };
+        state.apply(&entry.signed("ada", at_ms)).map(|_| Vec::from_iter(state.access.tokens.keys().copied()))
+    };
+    assert_eq!((1..=16).map(|id| add(id, 1_005).unwrap().len()).max(), Some(17));
+    assert!(matches!(add(17, 1_000), Err(Refusal::Invalid(text)) if text.contains("16 tokens")));
+    assert_eq!(add(17, 1_005), Ok((2..=17).chain([100]).collect()));
+}
