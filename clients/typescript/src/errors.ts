@@ -130,6 +130,11 @@ export class Restoring extends MksError {
   override isTransient = true;
 }
 
+/** The keyspace has lost copies, so it refuses backups and linearizable requests. */
+export class DataLost extends MksError {
+  override readonly reason = "DATA_LOST";
+}
+
 /** The node has just started and can't write yet. */
 export class NotAdmitted extends MksError {
   override readonly reason = "NOT_ADMITTED";

@@ -197,6 +197,7 @@ mod tests {
             OpError::ClockOff { offset_ms: 900 },
             OpError::NotUpgraded { nodes: Vec::new() },
             OpError::Restoring { keyspace: "carts".into(), backup: "monday".into() },
+            OpError::DataLost { keyspace: "locks".into() },
         ] {
             let text = Fault::from(error).message.to_lowercase();
             assert!(text.contains("this attempt changed nothing") && !text.contains("nothing was"), "{text}");

@@ -197,7 +197,7 @@ impl Rebuilder {
         loop {
             sleep(CHECK_EVERY).await;
             let state = handle.state.load_full();
-            if has_damaged_stores && !state.rebuilds.needs_damaged_store(self.node) {
+            if has_damaged_stores && !state.needs_damaged_store(self.node) {
                 has_damaged_stores = false;
                 self.remove_damaged_stores().await;
             }

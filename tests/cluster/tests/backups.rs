@@ -3,6 +3,7 @@
 mod costs;
 mod creating;
 mod incomplete;
+mod losses;
 mod manual;
 mod parameters;
 mod restoring;

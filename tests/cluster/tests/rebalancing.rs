@@ -87,6 +87,41 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replaced_node_that_resumes_after_the_leader_has_given_up_on_it_ends() {
+    let mut cluster = Cluster::of(3);
+    cluster.node(3).signal("STOP");
+    joined(&mut cluster, 4).await;
+    cluster.wait_down(3, &[1]).await;
+    node(&cluster, &["replace", "3", "--by", "4"]).await;
+    let has_given_up = |cluster: &Cluster, id| cluster.node(id).log().contains("no longer follow the epoch log: {3}");
+    let is_forgotten = async |cluster: &Cluster| [1, 2, 4].into_iter().any(|id| has_given_up(cluster, id));
+    cluster.eventually("the leader sends node 3 nothing", is_forgotten).await;
+    cluster.node(3).signal("CONT");
+    assert_eq!(cluster.node_mut(3).wait_exit().code(), Some(7), "{}", cluster.node(3).log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fewer_copies_that_stop_writes_are_announced_and_can_be_taken_back() {
+    let mut cluster = Cluster::of(3);
+    cluster.node_mut(3).kill();
+    cluster.wait_down(3, &[1, 2]).await;
+    let planned = json(&cluster, &["keyspace", "alter", "default", "--n", "2", "--plan"]).await;
+    assert!(planned["plan"]["outages"][0].as_str().unwrap().ends_with("does not reach n3"), "{planned}");
+    let altered = done(&cluster, &["keyspace", "alter", "default", "--n", "2"]).await;
+    assert!(altered.stderr.contains("OUTAGE: requests of keyspace \"default\" fail"), "{altered:?}");
+
+    let (address, client) = (cluster.node(1).client_address().to_string(), cluster.node(1).client());
+    let advice = "keyspace alter default --n 3 --r 2 --w 2";
+    let doctor = || mks_slow(&["--addr", &address, "doctor"]).text();
+    cluster.eventually("the doctor names the way back", async |_| doctor().contains(advice)).await;
+    done(&cluster, &Vec::from_iter(advice.split(' ').chain(["--wait"]))).await;
+    for number in 0..KEYS {
+        client.put_text(&format!("key {number}"), "value").await.unwrap();
+    }
+    assert!(!doctor().contains("QUORUM_MISSING"), "{}", doctor());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replacing_the_only_owner_of_partitions_reports_their_loss() {
     let mut cluster = Cluster::of(3);
     done(&cluster, &["keyspace", "create", "single", "--n", "1", "--r", "1", "--w", "1"]).await;

@@ -15,7 +15,7 @@ use crate::plan::{PARTITION_BITS, Plan};
 use crate::rng::Rng;
 use coverage::Tally;
 use expiry::ClockErrors;
-use mks_logic::cluster::{MemberState, State};
+use mks_logic::cluster::{Loss, MemberState, State};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId, RegionId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
@@ -59,6 +59,8 @@ pub struct SimState {
     pub node_lost: bool,
     /// Whether two machines have rebuilt their stores at the same time.
     pub has_damaged_two: bool,
+    /// The latest loss that the cluster has recorded for each keyspace.
+    pub losses: BTreeMap<KeyspaceId, Loss>,
     /// After a region was lost: the other regions that had the keyspaces then.
     pub survivors: Option<Vec<RegionId>>,
     /// Whether each region must have all acknowledged writes by now.

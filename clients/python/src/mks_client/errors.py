@@ -118,6 +118,12 @@ class Restoring(Error):
     retry = "yes"
 
 
+class DataLost(Error):
+    """The keyspace has lost copies, so it refuses backups and linearizable requests."""
+
+    reason = "DATA_LOST"
+
+
 class NotAdmitted(Error):
     """The node has just started and can't write yet."""
 

@@ -130,7 +130,7 @@ impl AdminService {
         // The keyspace is closed, so no client's put can come before its validator.
         if restore.is_new && validator.is_some() && state.validator(closed).is_none() {
             let keyspace = Some(v1::KeyspaceDefinition { name: name.clone(), validator, ..Default::default() });
-            self.alter(v1::AlterKeyspaceRequest { keyspace, planned_in: None, reset_parameters: false }, sign).await?;
+            self.alter(v1::AlterKeyspaceRequest { keyspace, ..Default::default() }, sign).await?;
         }
         self.handle.plugins.prepare(&state.keyspaces[&closed]).await;
         Ok(status::restore_status(&name, restore))

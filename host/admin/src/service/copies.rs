@@ -10,7 +10,7 @@ use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::ResolverHash;
-use mks_proto::v1::{AlterKeyspaceRequest, Deletes, KeyspaceDefinition, KeyspaceResponse};
+use mks_proto::v1::{AlterKeyspaceRequest, ChangePlan, Deletes, KeyspaceDefinition, KeyspaceResponse};
 use mks_registry::Unreadable;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,12 +34,16 @@ impl AdminService {
         request: AlterKeyspaceRequest,
         sign: impl SignEntry,
     ) -> Result<KeyspaceResponse, Fault> {
+        if request.accept_loss {
+            return self.accept_loss(request, sign).await;
+        }
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
             let state = self.committed_state();
             let altered = self.altered(&state, &request).await?;
             let begins_to_erase = altered.keyspace.mode.erases() && !state.keyspaces[&altered.id].mode.erases();
             self.try_data_type(&state, altered.id, &altered.keyspace).await?;
+            let outages = self.outages_of(&state, &altered).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let keyspace = altered.keyspace.clone();
             let validator = altered.validator.as_ref().map(|(_, hash)| *hash);
@@ -59,6 +63,7 @@ impl AdminService {
                 done => {
                     done?;
                     let mut response = altered.response(&self.committed_state());
+                    response.plan = (!outages.is_empty()).then(|| ChangePlan { outages, ..ChangePlan::default() });
                     let binds_all = |changes: KeyspaceDefinition| {
                         changes.validator.is_some() || changes.deletes() == Deletes::Erase
                     };
@@ -69,6 +74,31 @@ impl AdminService {
                 }
             }
         }
+    }
+
+    async fn accept_loss(
+        &self,
+        request: AlterKeyspaceRequest,
+        sign: impl SignEntry,
+    ) -> Result<KeyspaceResponse, Fault> {
+        let asked = named(request.keyspace)?;
+        if asked != (KeyspaceDefinition { name: asked.name.clone(), ..KeyspaceDefinition::default() }) {
+            return Err(Fault::invalid("a request that accepts a loss takes no settings. Nothing was changed"));
+        }
+        // Only a cluster whose members can all decode the entry has losses.
+        let state = self.committed_state();
+        let id = state.check_has_loss(&asked.name)?;
+        self.propose(sign(Entry::AcceptLoss { keyspace: asked.name, seen: request.planned_in.map(Epoch) })?).await?;
+        let keyspace = &state.keyspaces[&id];
+        let wanted = state.copies_wanted(id).unwrap_or(keyspace.copies());
+        Ok(keyspace_response(id, keyspace, validator_of(&state, id), wanted, &self.committed_state()))
+    }
+
+    async fn outages_of(&self, state: &Arc<State>, altered: &Altered) -> Result<Vec<String>, Fault> {
+        if state.copies_wanted(altered.id) == Some(altered.keyspace.copies()) {
+            return Ok(Vec::new());
+        }
+        self.outages(state, vec![Entry::AlterKeyspace { keyspace: altered.keyspace.clone() }]).await
     }
 
     /// Checks that a new version of a data type plugin can read a sample of the keyspace's stored values. Clients would
@@ -110,6 +140,7 @@ impl AdminService {
         let widens = altered.keyspace.n > state.ring_width();
         let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
         let plan = self.plan_response(&state, &plan, widens.then(note).into_iter().collect());
+        let plan = ChangePlan { outages: self.outages_of(&state, &altered).await?, ..plan };
         Ok(KeyspaceResponse { plan: Some(plan), ..altered.response(&state) })
     }
 

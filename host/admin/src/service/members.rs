@@ -1,5 +1,6 @@
 //! Plans and requests membership changes, and lists the recent epochs.
 
+mod outages;
 mod regions;
 pub(super) mod rebuilds;
 
@@ -41,7 +42,9 @@ impl AdminService {
         let planned = Arc::clone(state);
         let asked = changes.to_vec();
         let plan = self.compute_plan(move || planned.plan(&asked)).await?;
-        Ok(self.plan_response(state, &plan, self.notes(state, changes)))
+        let entries = changes.iter().map(|change| Entry::Change { request: change.clone(), seen: None }).collect();
+        let outages = self.outages(state, entries).await?;
+        Ok(ChangePlan { outages, ..self.plan_response(state, &plan, self.notes(state, changes)) })
     }
 
     /// Computes a rebalancing plan on a blocking thread, so that the computation does not stall the tasks that serve
@@ -108,6 +111,7 @@ impl AdminService {
             notes,
             asked: None,
             lost: lost_data(state, plan),
+            outages: Vec::new(),
         }
     }
 

@@ -6,6 +6,7 @@ mod plugins;
 use super::keyspace_drop::{DropArgs, drop_keyspace, find};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
+use super::outages::{confirm_outages, outages_text};
 use crate::rpc::author::with_author;
 use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
@@ -71,6 +72,12 @@ pub(crate) enum KeyspaceCommand {
         reset_params: bool,
         #[command(flatten)]
         how: PlanArgs,
+    },
+    /// Go on with what is left of a keyspace that has lost copies (DATA_LOST). It is then backed up again, serves
+    /// linearizable requests, and its damaged stores are deleted
+    AcceptLoss {
+        /// Name of the keyspace
+        name: String,
     },
     /// Delete a keyspace with all its data
     Drop(DropArgs),
@@ -138,6 +145,7 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
             let changes = definition.definition(name, *n);
             definition.plugins.apply(client, changes, (binding, !reset_params), output, change).await
         }
+        KeyspaceCommand::AcceptLoss { name } => accept_loss(client, name, output).await,
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
         KeyspaceCommand::Show { name } => show(client, name, output).await,
@@ -269,13 +277,17 @@ async fn alter(
     output: &Output,
 ) -> Result<(), Failure> {
     let name = definition.name.clone();
-    let request =
-        AlterKeyspaceRequest { keyspace: Some(definition.clone()), planned_in: how.planned_in, reset_parameters };
+    let request = AlterKeyspaceRequest {
+        keyspace: Some(definition.clone()),
+        planned_in: how.planned_in,
+        reset_parameters,
+        accept_loss: false,
+    };
+    let ask = |mut admin: Admin| {
+        let request = request.clone();
+        async move { admin.plan_keyspace(request).await }
+    };
     if how.plan {
-        let ask = |mut admin: Admin| {
-            let request = request.clone();
-            async move { admin.plan_keyspace(request).await }
-        };
         let response = client.admin(Retry::Read, ask).await?;
         let plan = response.plan.clone().unwrap_or_default();
         let text = |_: &Value| {
@@ -284,6 +296,7 @@ async fn alter(
         };
         return output.result(&keyspace_json(&response), text);
     }
+    confirm_outages(how.planned_in, output, async || client.admin(Retry::Read, ask).await.ok()?.plan).await?;
     let ask = |mut admin: Admin| {
         let request = with_author(request.clone());
         async move { admin.alter_keyspace(request).await }
@@ -292,6 +305,9 @@ async fn alter(
     check_validator(&definition, &altered)?;
     check_regions(&definition, &altered)?;
     kind::check_deletes(&definition, &altered, output)?;
+    if let Some(plan) = altered.plan.take() {
+        output.remark(&format!("{}To take the change back, set the earlier values again", outages_text(&plan)));
+    }
     let behind = std::mem::take(&mut altered.waits);
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
@@ -314,6 +330,16 @@ async fn alter(
          old rules. Repeat the command to wait again",
         behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )))
+}
+
+async fn accept_loss(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let ask = |mut admin: Admin| {
+        let keyspace = Some(KeyspaceDefinition { name: name.to_owned(), ..KeyspaceDefinition::default() });
+        let request = with_author(AlterKeyspaceRequest { keyspace, accept_loss: true, ..Default::default() });
+        async move { admin.alter_keyspace(request).await }
+    };
+    let accepted = client.admin(Retry::Write, ask).await?;
+    output.result(&keyspace_json(&accepted), |_| format!("Accepted: keyspace {name} goes on with what is left"))
 }
 
 fn durability_name(definition: &KeyspaceDefinition) -> &'static str {

@@ -2,6 +2,7 @@
 
 pub(crate) mod keygen;
 pub(crate) mod moves;
+mod outages;
 pub(crate) mod node;
 pub(crate) mod region;
 pub(crate) mod ring;

@@ -3,6 +3,7 @@
 mod rebuild;
 
 use super::moves::{self, AwaitedChanges};
+use super::outages::{confirm_outages, outages_text};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
@@ -156,16 +157,16 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
     let Some((wishes, ChangeArgs { asked, force })) = command.requested_changes() else {
         return list(client, output).await;
     };
-    let wishes = wishes.into_iter().map(|change| Wish { wish: Some(change) }).collect();
+    let wishes: Vec<Wish> = wishes.into_iter().map(|change| Wish { wish: Some(change) }).collect();
+    let ask = |mut admin: Admin| {
+        let request = PlanChangeRequest { wishes: wishes.clone(), force };
+        async move { admin.plan_change(request).await }
+    };
     if asked.plan {
-        let request = PlanChangeRequest { wishes, force };
-        let ask = |mut admin: Admin| {
-            let request = request.clone();
-            async move { admin.plan_change(request).await }
-        };
         let plan = client.admin(Retry::Read, ask).await?;
         return output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(&plan)));
     }
+    confirm_outages(asked.planned_in, output, async || client.admin(Retry::Read, ask).await.ok()).await?;
     let request = ChangeMembersRequest { wishes, force, planned_in: asked.planned_in };
     let ask = |mut admin: Admin| {
         let request = with_author(request.clone());
@@ -186,6 +187,9 @@ pub(super) async fn wait_for_plan(
     until: AwaitedChanges,
     output: &Output,
 ) -> Result<(), Failure> {
+    if !plan.outages.is_empty() {
+        output.remark(outages_text(plan).trim_end());
+    }
     if !plan.lost.is_empty() {
         let keyspaces: Vec<&str> = plan.lost.iter().map(|lost| lost.keyspace.as_str()).collect();
         output.remark(&format!("Waiting for the moves. These keyspaces have lost data: {}", keyspaces.join(", ")));
@@ -200,16 +204,16 @@ fn lost_text(LostData { keyspace, partitions, partitions_total }: &LostData) -> 
     )
 }
 
-/// One line for each note and each loss of a plan.
+/// One line for each note, loss and outage of a plan.
 pub(super) fn notes_text(plan: &ChangePlan) -> String {
     let notes = plan.notes.iter().map(|note| format!("NOTE: {note}"));
-    notes.chain(plan.lost.iter().map(lost_text)).map(|line| line + "\n").collect()
+    notes.chain(plan.lost.iter().map(lost_text)).map(|line| line + "\n").collect::<String>() + &outages_text(plan)
 }
 
 pub(super) fn plan_json(plan: &ChangePlan) -> Value {
     json!({
         "epoch": plan.epoch, "copies": plan.copies, "partitions": plan.partitions, "moved": plan.moved,
-        "slots": plan.slots, "bytes": plan.bytes, "notes": plan.notes, "asked": plan.asked,
+        "slots": plan.slots, "bytes": plan.bytes, "notes": plan.notes, "asked": plan.asked, "outages": plan.outages,
         "loads": plan.loads.iter().map(|load| json!({
             "node": load.node, "before": load.before, "after": load.after, "gains": load.gains, "loses": load.loses,
         })).collect::<Vec<_>>(),

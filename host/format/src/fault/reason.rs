@@ -134,6 +134,9 @@ reasons! {
     /// A restore is filling the keyspace.
     Restoring = "RESTORING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Wait until `mks restore --status` no longer lists the keyspace.", from(OpError::Restoring { .. });
+    /// The keyspace has lost copies, so it refuses backups and linearizable requests.
+    DataLost = "DATA_LOST", FailedPrecondition, CONFLICT, No,
+        "Restore the keyspace, or run `mks keyspace accept-loss`.", from(OpError::DataLost { .. });
     /// The node has just started and can't write yet.
     NotAdmitted = "NOT_ADMITTED", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "If it lasts, `/ready` says what the node waits for.", from(OpError::NotAdmitted);

@@ -107,6 +107,7 @@ impl State {
             Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
             Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
             Entry::Rebuild { change } => self.change_rebuilds(change),
+            Entry::AcceptLoss { keyspace, seen } => self.accept_loss(keyspace, *seen),
             Entry::FilterUsed { plugin } => self.record_filter_use(*plugin),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),

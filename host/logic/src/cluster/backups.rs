@@ -253,13 +253,13 @@ impl State {
                 self.restore_of(*keyspace, *id)?;
                 self.backups.restores.entry(*keyspace).and_modify(|restore| restore.done = restore.done.max(*done));
             }
-            BackupChange::EndRestore { keyspaces, .. } => self.open_restored(keyspaces)?,
+            BackupChange::EndRestore { keyspaces, is_aborted } => self.open_restored(keyspaces, !is_aborted)?,
             BackupChange::OpenEarly { keyspaces } => {
-                self.open_restored(keyspaces)?;
+                self.open_restored(keyspaces, false)?;
                 self.backup_details.opened_early.extend(keyspaces);
             }
-            BackupChange::EndRestoreWith { keyspaces, opened_early, .. } => {
-                self.open_restored(keyspaces)?;
+            BackupChange::EndRestoreWith { keyspaces, opened_early, is_aborted } => {
+                self.open_restored(keyspaces, !is_aborted)?;
                 self.backup_details.opened_early.retain(|keyspace, _| !opened_early.contains(keyspace));
             }
         }
@@ -288,9 +288,13 @@ impl State {
         self.details_of(target).map(|details| details.repository = Some(repository))
     }
 
-    fn open_restored(&mut self, keyspaces: &BTreeMap<KeyspaceId, u128>) -> Result<(), Refusal> {
+    fn open_restored(&mut self, keyspaces: &BTreeMap<KeyspaceId, u128>, is_complete: bool) -> Result<(), Refusal> {
         keyspaces.iter().try_for_each(|(keyspace, id)| self.restore_of(*keyspace, *id).map(drop))?;
-        self.backups.restores.retain(|keyspace, _| !keyspaces.contains_key(keyspace));
+        for id in keyspaces.keys() {
+            if let Some(restore) = self.backups.restores.remove(id).filter(|_| is_complete) {
+                self.end_restored_loss(*id, restore.epoch);
+            }
+        }
         self.fence_epoch();
         Ok(())
     }

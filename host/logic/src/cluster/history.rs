@@ -89,6 +89,7 @@ impl Entry {
             Self::Access { change, .. } => change.to_string(),
             Self::Backup { change } => return change.history_text(),
             Self::Rebuild { change } => return change.history_text(before < after),
+            Self::AcceptLoss { keyspace, .. } => format!("the loss of data in keyspace {keyspace:?} was accepted"),
             Self::Advance => PERIODIC.to_string(),
             Self::Change { request, .. } => request.to_string(),
             Self::Region { change, .. } => change.to_string(),

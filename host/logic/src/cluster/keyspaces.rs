@@ -164,6 +164,7 @@ impl State {
         self.shadows.remove(&id);
         self.validators.remove(&id);
         self.wanted.remove(&id);
+        self.forget_losses(id);
         self.backups.restores.remove(&id);
         self.backup_details.opened_early.remove(&id);
         self.advance_epoch();

@@ -25,7 +25,7 @@ use alloc::format;
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
 /// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
-///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`TOKEN_EVICTION_LEVEL`].
+///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`].
 pub const LEVEL: u32 = 8;
 
 /// From this feature level on, the puts and deletes of causal keyspaces leave receipts.
@@ -34,10 +34,14 @@ pub const PUT_RECEIPTS_LEVEL: u32 = 8;
 /// From this feature level on, a restore chooses the dots of the siblings that it writes.
 pub const RESTORED_DOTS_LEVEL: u32 = 8;
 
+/// From this feature level on, the epoch log has [`super::Losses`].
+pub const LOSSES_LEVEL: u32 = 8;
+
 /// From this feature level on, expired API tokens give way at a limit.
 pub const TOKEN_EVICTION_LEVEL: u32 = 8;
 
-/// From this feature level on, a partition returns to its old owners if a new one dies before the move ends.
+/// From this feature level on, a partition returns to its old owners if a new one dies before the move ends, or if an
+/// operator takes a change of N, R or W back.
 pub const REVERT_LEVEL: u32 = 8;
 
 /// From this feature level on, a member may rebuild a damaged store.

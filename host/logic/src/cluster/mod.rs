@@ -45,15 +45,16 @@ pub use kind::{Feature, KeyspaceKind, PurgeRule, Support, WhileFailing};
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
     BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
-    LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL,
-    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL,
+    LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, LOSSES_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL,
+    OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL,
     PUT_RECEIPTS_LEVEL, QUERIES_LEVEL, REBUILD_LEVEL, RECEIPTS_LEVEL, REGIONS_LEVEL, RESTORED_DOTS_LEVEL, REVERT_LEVEL,
     TOKEN_EVICTION_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
+pub use membership::losses::{Loss, Losses};
 pub use membership::plan::{Load, Plan};
-pub use membership::rebuilds::{Loss, Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
+pub use membership::rebuilds::{Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
 pub use membership::region_plan::RegionDryRun;
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
@@ -160,6 +161,8 @@ pub struct State {
     pub plugin_uses: PluginUses,
     /// Empty below the feature level [`REBUILD_LEVEL`].
     pub rebuilds: Rebuilds,
+    /// Empty below the feature level [`LOSSES_LEVEL`].
+    pub losses: Losses,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -402,6 +405,12 @@ pub enum Entry {
     FilterUsed { plugin: ResolverHash },
     /// A step in the rebuild of a member's store. Requires [`REBUILD_LEVEL`].
     Rebuild { change: RebuildChange },
+    /// An operator accepts what the keyspace with this name has lost. Requires [`LOSSES_LEVEL`].
+    AcceptLoss {
+        keyspace: String,
+        /// The epoch in which the operator has seen the loss. The request is refused if the epoch has changed since.
+        seen: Option<Epoch>,
+    },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -15,6 +15,7 @@ mod gc;
 mod voters;
 mod regions;
 mod rebuilds;
+mod losses;
 
 fn found() -> Entry {
     Entry::Found {
@@ -28,7 +29,8 @@ fn found() -> Entry {
 
 /// The stored bytes of a state, without the fields that level 8 has added at its end.
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
-    let later = postcard::to_allocvec(&(&state.erasing_began, &state.plugin_uses, &state.rebuilds)).unwrap();
+    let later =
+        postcard::to_allocvec(&(&state.erasing_began, &state.plugin_uses, &state.rebuilds, &state.losses)).unwrap();
     postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 

@@ -6,6 +6,7 @@
 pub mod quorum;
 pub mod retry;
 pub mod put;
+pub mod availability;
 pub mod votes;
 pub mod get;
 pub mod list;

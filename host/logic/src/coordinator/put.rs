@@ -208,8 +208,8 @@ impl WriteOp {
 
     /// Sets the write's owners and fallback nodes, and resets the count of acknowledgements.
     fn set_replicas(&mut self, replicas: ReplicaSet) {
-        let ReplicaSet { owners, owner_sets, needed, ordering, home_sets, spread, fallbacks } = replicas;
-        self.tally = Tally::new(owners.len(), 0).joint(owner_sets, needed).spread(spread);
+        self.tally = replicas.tally().spread(replicas.spread);
+        let ReplicaSet { owners, owner_sets, ordering, home_sets, spread, fallbacks, .. } = replicas;
         let fallback = |(node, zone)| Fallback::unused(node, zone);
         self.fallbacks = fallbacks.into_iter().filter(|(node, _)| !owners.contains(node)).map(fallback).collect();
         self.fallbacks.truncate(FALLBACKS_MAX);

@@ -30,7 +30,7 @@ pub struct Votes {
 impl Votes {
     #[must_use]
     pub fn new(replicas: ReplicaSet) -> Self {
-        let tally = Tally::new(replicas.owners.len(), 0).joint(replicas.owner_sets, replicas.needed);
+        let tally = replicas.tally();
         Self { replicas, tally, reports: Vec::new(), promised_next: 0, failing: 0, refusals: BTreeSet::new() }
     }
 

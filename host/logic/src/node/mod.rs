@@ -428,10 +428,10 @@ impl Node {
         if before.epoch != self.view.state.epoch {
             self.forget_packs();
         }
-        self.end_ops_across_restore(step, &before);
+        self.end_ops_across_closing(step, &before);
         self.dedup_on_state_change(step, &before);
         self.notify(step, Signal::StateChange, SubsystemId::FOR_OWNER);
-        self.end_lost_watches(step);
+        self.end_lost_watches(step, &before);
         for (from, message) in core::mem::take(&mut self.early).messages {
             self.serve_peer(step, from, message);
         }

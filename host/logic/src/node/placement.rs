@@ -66,7 +66,7 @@ impl Node {
         let me = self.view.me;
         let at_home = self.view.owners(place, reach);
         let owners = if reach == Reach::All { self.read_table(place, reach) } else { at_home.read };
-        let needed = quorum.unwrap_or(at_home.r).min(at_home.read.len().max(1) as u8);
+        let needed = at_home.read_quorum(quorum);
         // Equally fast owners take turns.
         let mut others: Nodes = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);

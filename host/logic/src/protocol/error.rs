@@ -175,6 +175,12 @@ pub enum OpError {
          try again when `mks restore --status` no longer lists it"
     )]
     Restoring { keyspace: String, backup: String },
+    /// The keyspace has a loss, so a linearizable answer or a backup could lack acknowledged writes.
+    #[error(
+        "keyspace {keyspace:?} has lost copies, and may lack acknowledged writes. This attempt changed nothing; restore \
+         the keyspace from a backup, or run `mks keyspace accept-loss {keyspace}`"
+    )]
+    DataLost { keyspace: String },
     /// No owner could give a backup complete and correct records. The text says why, and what to do.
     #[error("{0}")]
     NotPacked(String),
@@ -236,6 +242,7 @@ impl OpError {
             | Self::NoAdmittedOwner
             | Self::NotUpgraded { .. }
             | Self::Restoring { .. }
+            | Self::DataLost { .. }
             | Self::Type { .. }
             | Self::ValueRefused { retried: false, .. }
             | Self::Inspector { .. } => WriteEffect::Nothing,

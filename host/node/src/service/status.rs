@@ -2,6 +2,7 @@
 
 mod backups;
 mod disk;
+mod losses;
 mod memory;
 mod nodes;
 mod plugins;
@@ -52,7 +53,8 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));
     warnings.extend(disk::warnings(handle));
-    warnings.extend(disk::rebuilds::warnings(handle, &state));
+    warnings.extend(disk::rebuilds::warning(handle));
+    warnings.extend(losses::warnings(&state));
     warnings.extend(memory::warnings(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(gc::stalled_gc_warning(handle, &state));

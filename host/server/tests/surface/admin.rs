@@ -65,7 +65,7 @@ async fn an_altered_keyspace_keeps_omitted_settings() {
         resolver: Some("first-write-wins".into()),
         ..named("default")
     };
-    let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), planned_in: None, reset_parameters: false };
+    let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), ..Default::default() };
     let altered = admin.alter_keyspace(alter(change)).await.unwrap().into_inner();
     let keyspace = altered.keyspace.unwrap();
     assert_eq!((keyspace.n, keyspace.r, keyspace.w), (Some(3), Some(2), Some(2)), "R waits for the change");
@@ -110,7 +110,7 @@ async fn the_causal_flag_must_fit_the_resolver_and_can_not_change() {
         let status = admin.create_keyspace(create(contradiction)).await.unwrap_err();
         assert_eq!(reason(&status), (Code::InvalidArgument, "INVALID".into()));
     }
-    let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), planned_in: None, reset_parameters: false };
+    let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), ..Default::default() };
     for (name, change) in [("a", of("lww", None)), ("b", of("keep-siblings", None))] {
         let status = admin.alter_keyspace(alter(KeyspaceDefinition { name: name.into(), ..change })).await.unwrap_err();
         assert_eq!(reason(&status), (Code::InvalidArgument, "INVALID".into()), "{name}");
@@ -397,7 +397,7 @@ async fn a_change_of_n_is_planned_and_refused_if_the_plan_is_stale() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let two = KeyspaceDefinition { n: Some(2), ..named("default") };
-    let ask = |planned_in| AlterKeyspaceRequest { keyspace: Some(two.clone()), planned_in, reset_parameters: false };
+    let ask = |planned_in| AlterKeyspaceRequest { keyspace: Some(two.clone()), planned_in, ..Default::default() };
     assert_eq!(reason(&admin.plan_keyspace(ask(Some(1))).await.unwrap_err()).1, "STALE_PLAN");
     let planned = admin.plan_keyspace(ask(None)).await.unwrap().into_inner();
     let (plan, next) = (planned.plan.unwrap(), planned.next.unwrap());
@@ -408,7 +408,7 @@ async fn a_change_of_n_is_planned_and_refused_if_the_plan_is_stale() {
     assert_eq!(reason(&stale).1, "STALE_PLAN", "{stale:?}");
     let altered = admin.alter_keyspace(ask(Some(plan.epoch))).await.unwrap().into_inner();
     assert_eq!((altered.next, altered.plan), (Some(next), None));
-    let unknown = AlterKeyspaceRequest { keyspace: Some(named("missing")), planned_in: None, reset_parameters: false };
+    let unknown = AlterKeyspaceRequest { keyspace: Some(named("missing")), ..Default::default() };
     assert_eq!(reason(&admin.plan_keyspace(unknown).await.unwrap_err()).1, "UNKNOWN_KEYSPACE");
 }
 

@@ -237,7 +237,7 @@ async fn create(node: &FakeNode, keyspace: KeyspaceDefinition) -> Result<Keyspac
 }
 
 async fn alter(node: &FakeNode, keyspace: KeyspaceDefinition) -> Result<KeyspaceDefinition, Status> {
-    let request = AlterKeyspaceRequest { keyspace: Some(keyspace), planned_in: None, reset_parameters: false };
+    let request = AlterKeyspaceRequest { keyspace: Some(keyspace), ..Default::default() };
     Ok(node.admin().await.alter_keyspace(request).await?.into_inner().keyspace.unwrap())
 }
 

@@ -155,7 +155,7 @@ async fn the_quorums_of_a_regional_keyspace_count_one_region() {
         assert_eq!([made.regions(), made.n(), made.r(), made.w()], expected, "{}", made.name);
     }
     for (name, expected) in [("near", [6, 1, 3]), (SINGLE, [6, 2, 2])] {
-        let request = AlterKeyspaceRequest { keyspace: Some(in_two(name)), planned_in: None, reset_parameters: false };
+        let request = AlterKeyspaceRequest { keyspace: Some(in_two(name)), ..Default::default() };
         let next = admin.alter_keyspace(request).await.unwrap().into_inner().next.unwrap();
         assert_eq!([next.n, next.r, next.w], expected, "{name}");
     }

@@ -150,7 +150,7 @@ async fn of_rebuilds(seen: &mut Seen) {
     let loss = Loss { partitions: [PartitionId(1)].into(), nodes: [NodeId(2)].into(), epoch: Epoch(1) };
     node.log.edit(|state| {
         state.rebuilds.turns.insert(NodeId(2));
-        state.rebuilds.losses.insert(KeyspaceId(1), loss);
+        state.losses.open.insert(KeyspaceId(1), loss);
     });
     seen.everywhere(&node, &[Code::Rebuilding, Code::RebuildWaits, Code::DataLost]).await;
 }

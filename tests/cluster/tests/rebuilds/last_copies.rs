@@ -149,7 +149,7 @@ async fn a_single_node_recovers(adapter: &str, lost: &str) {
         assert_eq!(found, Some(block(&number.to_string())));
     }
     assert!(doctor(&cluster).contains("DATA_LOST") && has_damaged_store(cluster.node(1)), "{}", doctor(&cluster));
-    assert_eq!(mks_json(&address, &["node", "rebuild", "1", "--accept-loss"])["state"], "accepted");
+    assert_eq!(mks_json(&address, &["keyspace", "accept-loss", "default"])["name"], "default");
     cluster.eventually("the damaged store is deleted", async |cluster| !has_damaged_store(cluster.node(1))).await;
     assert!(!doctor(&cluster).contains("DATA_LOST"));
 }

@@ -58,6 +58,16 @@ impl World {
         }
     }
 
+    /// Lets an operator accept each loss that the cluster has recorded.
+    fn accept_losses(&mut self) {
+        let state = Arc::clone(&self.sim.log.state);
+        for (id, loss) in &state.losses.open {
+            if self.sim.losses.insert(*id, loss.clone()).as_ref() != Some(loss) {
+                self.propose(Entry::AcceptLoss { keyspace: state.keyspaces[id].name.clone(), seen: None });
+            }
+        }
+    }
+
     pub(crate) fn append(&mut self, entry: Entry) {
         if matches!(entry, Entry::QuarantinePlugin { .. }) && self.sim.phase != Phase::Safety {
             return;
@@ -90,6 +100,7 @@ impl World {
                 self.retire(*node);
             }
         }
+        self.accept_losses();
         if matches!(entry, Entry::DropKeyspace { .. }) {
             self.free_name_early();
         }

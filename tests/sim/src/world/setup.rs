@@ -80,6 +80,7 @@ impl World {
             watchers_behind: 0,
             node_lost: false,
             has_damaged_two: false,
+            losses: BTreeMap::new(),
             survivors: None,
             have_regions_converged: false,
             many_ahead: false,

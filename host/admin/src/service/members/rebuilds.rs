@@ -18,7 +18,6 @@ impl AdminService {
         let change = match RebuildAction::try_from(action) {
             Ok(RebuildAction::Unspecified) => RebuildChange::Request { node },
             Ok(RebuildAction::Cancel) => RebuildChange::Cancel { node },
-            Ok(RebuildAction::AcceptLoss) => RebuildChange::AcceptLoss { node },
             Err(_) => return Err(Fault::invalid(format!("this node does not know the action {action}"))),
         };
         // A member of an earlier release could not decode the entry.

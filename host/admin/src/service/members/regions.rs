@@ -85,6 +85,7 @@ impl AdminService {
         let RegionDryRun { plan, then, entering } = self.compute_plan(move || planned.plan_region(&asked)).await?;
         let notes = self.region_note(&then, change).into_iter().collect();
         let mut plan = self.plan_response(&state, &plan, notes);
+        plan.outages = self.outages(&state, vec![Entry::Region { change: change.clone(), seen: None }]).await?;
         plan.notes.extend(entering.into_iter().filter_map(|(id, region)| entering_note(&state, id, region)));
         if matches!(change, RegionChange::Remove { .. }) {
             // This node's disk may hold other keyspaces than those that move.

@@ -1,4 +1,4 @@
-//! `mks node rebuild`: asks for the rebuild of a member, takes that back, or accepts what a rebuild may have lost.
+//! `mks node rebuild`: asks for the rebuild of a member, or takes that back.
 
 use crate::cluster::moves::{self, AwaitedChanges};
 use crate::rpc::author::with_author;
@@ -22,21 +22,13 @@ pub(crate) struct RebuildArgs {
     /// Take back a request that the node has not begun
     #[arg(long, group = "action")]
     cancel: bool,
-    /// Accept that writes may be lost with the node's damaged store (DATA_LOST), and let the node delete that store
-    #[arg(long, group = "action")]
-    accept_loss: bool,
 }
 
 pub(super) async fn rebuild(client: &Client, args: &RebuildArgs, output: &Output) -> Result<(), Failure> {
-    let RebuildArgs { node, wait, cancel, accept_loss } = *args;
-    let (action, state, text) = match (wait, cancel, accept_loss) {
-        (_, true, _) => {
-            (RebuildAction::Cancel, "cancelled", format!("The request to rebuild node {node} is taken back"))
-        }
-        (_, _, true) => {
-            (RebuildAction::AcceptLoss, "accepted", format!("Accepted: node {node} deletes its damaged store"))
-        }
-        (true, ..) => (RebuildAction::Unspecified, "done", format!("Done: node {node} is rebuilt")),
+    let RebuildArgs { node, wait, cancel } = *args;
+    let (action, state, text) = match (wait, cancel) {
+        (_, true) => (RebuildAction::Cancel, "cancelled", format!("The request to rebuild node {node} is taken back")),
+        (true, _) => (RebuildAction::Unspecified, "done", format!("Done: node {node} is rebuilt")),
         _ => (
             RebuildAction::Unspecified,
             "requested",

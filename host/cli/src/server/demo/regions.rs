@@ -39,7 +39,7 @@ pub(super) async fn extend_default(node: &Client, count: u32) -> anyhow::Result<
             return Ok(());
         }
     }
-    let request = AlterKeyspaceRequest { keyspace: Some(wanted), planned_in: None, reset_parameters: false };
+    let request = AlterKeyspaceRequest { keyspace: Some(wanted), ..Default::default() };
     let ask = |mut admin: AdminClient<Channel>| {
         let request = request.clone();
         async move { admin.alter_keyspace(request).await }

@@ -119,6 +119,12 @@ impl Owners<'_> {
         self.old.contains(&node) || self.next.is_some_and(|next| next.contains(&node))
     }
 
+    /// The number of owners that must answer a read, which may have `asked` for its own R.
+    #[must_use]
+    pub fn read_quorum(&self, asked: Option<u8>) -> u8 {
+        asked.unwrap_or(self.r).min(self.read.len().max(1) as u8)
+    }
+
     /// All owners of the partition without duplicates: first the old owners, then the new owners.
     #[must_use]
     pub fn all(&self) -> Nodes {
@@ -133,6 +139,12 @@ impl Change {
     #[must_use]
     pub fn is_cut(&self, partition: PartitionId) -> bool {
         !self.waits.contains_key(&partition)
+    }
+
+    /// Whether this change of N, R or W ends with the settings that it began with.
+    #[must_use]
+    pub fn is_taken_back(&self) -> bool {
+        !self.copies.is_empty() && self.closing.is_some() && !self.waits.is_empty()
     }
 }
 
@@ -341,6 +353,12 @@ impl State {
         self.members.get(&node).is_some_and(|member| member.state != MemberState::Dead)
     }
 
+    /// Whether a node was declared dead, and is not removed yet.
+    #[must_use]
+    pub fn is_declared_dead(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.state == MemberState::Dead)
+    }
+
     /// Members that were declared dead.
     pub(in crate::cluster) fn dead_members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
@@ -434,22 +452,23 @@ impl State {
         ring.iter().filter(|(partition, _)| was_cut(*partition)).all(|(partition, _)| {
             let all = replications.iter().flat_map(|replication| self.all_tables(partition, *replication));
             all.filter(|tables| tables.now.is_strict() || tables.then.is_strict()).all(|tables| {
-                let former = if change.is_cut(partition) { tables.old } else { tables.next };
+                let (former, r) =
+                    if change.is_cut(partition) { (tables.old, tables.now.r) } else { (tables.next, tables.then.r) };
                 let silent: Vec<&NodeId> = former.iter().filter(silent).collect();
                 // Old owners may serve stale reads until they confirm the switch to the new owners, so wait for them.
                 // Even an owner that was declared dead might still be running. But if only dead owners are left, stop
                 // waiting, or the change would never end.
                 tables.are_equal()
-                    || silent.len() < usize::from(tables.now.r)
+                    || silent.len() < usize::from(r)
                     || !silent.into_iter().any(|node| self.has_living(*node))
             })
         })
     }
 
-    fn end_change(&mut self) {
+    pub(super) fn end_change(&mut self) {
         let Some(change) = self.change.take() else { return };
         let Some(ring) = &self.ring else { return };
-        let copies = change.copies;
+        let copies = if change.is_taken_back() { BTreeMap::new() } else { change.copies };
         self.ring = Some(if change.waits.is_empty() {
             change.next
         } else {

@@ -9,7 +9,7 @@
 use super::change::Change;
 use super::tables::Tables;
 use crate::cluster::ring::{REGION_WIDTH_MAX, Ring};
-use crate::cluster::{Copies, Entry, Keyspace, Refusal, State};
+use crate::cluster::{Copies, Entry, Keyspace, REVERT_LEVEL, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -93,12 +93,45 @@ impl State {
     pub(in crate::cluster) fn request_copies(&mut self, id: KeyspaceId, wanted: Copies) {
         self.wanted.remove(&id);
         self.cancel_larger_quorums(id, wanted);
+        let takes_back = self.takes_change_back(id, wanted);
+        if takes_back {
+            self.take_change_back();
+            self.wanted.remove(&id);
+        }
         let at_once = self.applies_at_once(id, wanted);
-        let next = self.copies(id).map(|(_, next)| next);
+        let is_taken_back = self.change.as_ref().is_some_and(Change::is_taken_back);
+        let next = self.copies(id).map(|(_, next)| next).filter(|_| !is_taken_back);
         match self.keyspaces.get_mut(&id) {
             Some(keyspace) if at_once => keyspace.set_copies(wanted),
             Some(_) if next != Some(wanted) => drop(self.wanted.insert(id, wanted)),
             _ => {}
+        }
+        if takes_back {
+            self.check_progress();
+        }
+    }
+
+    /// Whether `wanted` returns to the settings in force, while their change still moves data.
+    fn takes_change_back(&self, id: KeyspaceId, wanted: Copies) -> bool {
+        let returns = |(now, next): (Copies, Copies)| {
+            now != next && wanted != next && wanted.n == now.n && (next.n != now.n || now.may_become(wanted))
+        };
+        let is_moving = self.change.as_ref().is_some_and(|change| change.closing.is_none());
+        self.level >= REVERT_LEVEL && is_moving && self.copies(id).is_some_and(returns)
+    }
+
+    /// Returns all partitions to their old owners, which have got all writes. The requests of the change wait again.
+    fn take_change_back(&mut self) {
+        let partitions = self.partitions();
+        let Some(change) = &mut self.change else { return };
+        for partition in partitions {
+            change.waits.entry(partition).or_default();
+        }
+        // As when a change closes, owners must refuse the reads that still go to the new owners.
+        self.epoch.0 += 2;
+        change.closing = Some(self.epoch);
+        for (id, copies) in &change.copies {
+            self.wanted.entry(*id).or_insert(*copies);
         }
     }
 
@@ -118,7 +151,9 @@ impl State {
             change.copies.remove(&id);
         }
         let still = self.all_gainers();
-        if let Some(change) = &mut self.change {
+        // Once a change has closed, its waits say which partitions stay with their old owners.
+        let keeps_closed = self.level >= REVERT_LEVEL;
+        if let Some(change) = self.change.as_mut().filter(|change| change.closing.is_none() || !keeps_closed) {
             change.waits.retain(|partition, gainers| {
                 gainers.retain(|node| still.get(partition).is_some_and(|gainers| gainers.contains(node)));
                 !gainers.is_empty()

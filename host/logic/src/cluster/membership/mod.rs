@@ -4,6 +4,7 @@ pub(super) mod admission;
 mod formation;
 pub(super) mod change;
 pub(super) mod tables;
+pub(super) mod losses;
 pub(super) mod rebuilds;
 pub(super) mod status;
 pub(super) mod regions;

@@ -102,6 +102,25 @@ impl State {
         Ok(self.plan_between(old, before, solved.as_ref().unwrap_or(old), keyspace.copies(), quorum_width))
     }
 
+    /// This state, and the state at the beginning of each change that is due. Slow for large clusters.
+    #[must_use]
+    pub fn stages(&self) -> Vec<Self> {
+        let mut stages = alloc::vec![self.clone()];
+        // A change of the ring comes before one of N, R and W.
+        for _ in 0..2 {
+            let mut next = stages[stages.len() - 1].clone();
+            if let Some(change) = next.change.as_mut().filter(|change| change.closing.is_none()) {
+                change.waits.clear();
+            }
+            next.end_change();
+            if next.due().is_none_or(|begin| next.apply(&begin).is_err()) {
+                break;
+            }
+            stages.push(next);
+        }
+        stages
+    }
+
     /// The target ring if a ring or replication change is running, and otherwise the current ring.
     pub(super) fn latest_ring(&self) -> Result<&Ring, Refusal> {
         let ring = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));

@@ -1,4 +1,4 @@
-//! The replicated state of rebuilds: which member may have forgotten which partitions, and what may be lost for good.
+//! The replicated state of rebuilds: which member may have forgotten which partitions.
 //!
 //! A member whose store is damaged copies what is readable into a new store. It then reports the rest with
 //! [`RebuildChange::Begin`], and fetches it as in a move. `docs/design/rebuilds.md` explains why no write is missed.
@@ -35,8 +35,6 @@ pub enum RebuildChange {
     Begin { node: NodeId, boot_id: u128, scope: RebuildScope, at_ms: u64 },
     /// The member has fetched these partitions for the rebuild `id`.
     Fetched { node: NodeId, id: u128, partitions: Vec<PartitionId> },
-    /// An operator accepts what may have been lost with the member's damaged store, which it may then delete.
-    AcceptLoss { node: NodeId },
 }
 
 /// The latest rebuild of a member.
@@ -51,16 +49,6 @@ pub struct Rebuild {
     pub partitions: u32,
     /// The partitions that are still in doubt. The rebuild has ended when none is left.
     pub waits: BTreeSet<PartitionId>,
-}
-
-/// Partitions of a keyspace in which a whole write quorum may have forgotten an acknowledged write.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Loss {
-    pub partitions: BTreeSet<PartitionId>,
-    /// The rebuilt owners. Each keeps its damaged store until an operator accepts the loss.
-    pub nodes: BTreeSet<NodeId>,
-    /// The epoch of the latest addition.
-    pub epoch: Epoch,
 }
 
 /// How far a rebuild has come that has not ended.
@@ -84,7 +72,6 @@ pub struct Rebuilds {
     pub requested: BTreeSet<NodeId>,
     /// The members that are stopping, or copying their stores.
     pub turns: BTreeSet<NodeId>,
-    pub losses: BTreeMap<KeyspaceId, Loss>,
 }
 
 impl Rebuilds {
@@ -125,12 +112,6 @@ impl Rebuilds {
         self.turns.iter().chain(fetching).copied().filter(move |other| *other != node)
     }
 
-    /// Whether the damaged store of `node` may hold the last copy of a write.
-    #[must_use]
-    pub fn needs_damaged_store(&self, node: NodeId) -> bool {
-        self.running(node).is_some() || self.losses.values().any(|loss| loss.nodes.contains(&node))
-    }
-
     /// The epoch in which the latest rebuild of any member began.
     #[must_use]
     pub fn last_began(&self) -> Epoch {
@@ -146,7 +127,6 @@ impl RebuildChange {
             Self::Begin { node, .. } => {
                 is_new_epoch.then(|| format!("{node} has a new store, and fetches what it lacks"))
             }
-            Self::AcceptLoss { node } => Some(format!("the loss of data on {node} was accepted")),
             Self::TakeTurn { .. } | Self::Fetched { .. } => None,
         }
     }
@@ -219,7 +199,6 @@ impl State {
                 self.begin_rebuild(*node, *boot_id, scope, *at_ms)?
             }
             RebuildChange::Fetched { node, id, partitions } => self.record_rebuilt(*node, *id, partitions)?,
-            RebuildChange::AcceptLoss { node } => self.accept_loss(*node)?,
         }
         Ok(Applied::Done)
     }
@@ -276,19 +255,8 @@ impl State {
             lost.extend(owners.filter(|owner| self.rebuilds.doubts(**owner, partition)).map(|owner| (id, *owner)));
         }
         for (id, owner) in lost {
-            let loss = self.rebuilds.losses.entry(id).or_default();
-            loss.partitions.insert(partition);
-            loss.nodes.insert(owner);
-            loss.epoch = self.epoch;
+            self.record_loss(id, &[partition], Some(owner));
         }
-    }
-
-    fn accept_loss(&mut self, node: NodeId) -> Result<(), Refusal> {
-        if !self.rebuilds.losses.values().any(|loss| loss.nodes.contains(&node)) {
-            return Err(Refusal::Invalid(format!("no loss of data is recorded for {node}")));
-        }
-        self.rebuilds.losses.retain(|_, loss| !loss.nodes.remove(&node) || !loss.nodes.is_empty());
-        Ok(())
     }
 
     /// Forgets the rebuilds of members and partitions that are gone. Runs after every entry.
@@ -301,7 +269,6 @@ impl State {
         }
         rebuilds.requested.retain(|node| self.has_living(*node));
         rebuilds.turns.retain(|node| self.has_living(*node));
-        rebuilds.losses.retain(|id, _| self.keyspaces.contains_key(id));
         self.rebuilds = rebuilds;
     }
 }

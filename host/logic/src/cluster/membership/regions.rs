@@ -171,13 +171,14 @@ impl State {
         if self.level < REGIONS_LEVEL {
             return Err(invalid("some members run an earlier release, which has no regions; upgrade them".into()));
         }
+        let dead_before = Vec::from_iter(self.dead_members());
         match change {
             RegionChange::Add { name, nodes, is_witness, copies } => {
                 self.add_to_region(name, nodes, *is_witness, *copies)?;
             }
             RegionChange::Remove { name, dead } => self.remove_region(name, *dead)?,
         }
-        self.follow_request();
+        self.follow_request(&dead_before);
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use crate::cluster::ring::WEIGHT_MAX;
 use crate::cluster::{MemberState, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use alloc::format;
+use alloc::vec::Vec;
 
 impl State {
     pub(in crate::cluster) fn request_change(
@@ -15,6 +16,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.require_formed()?;
         self.check_seen(seen)?;
+        let dead_before = Vec::from_iter(self.dead_members());
         match request_change {
             ChangeRequest::Accept { node } => self.accept(*node)?,
             ChangeRequest::Leave { node, dead } => self.leave(*node, *dead)?,
@@ -32,14 +34,15 @@ impl State {
                 self.member_mut(*node)?.zone.clone_from(zone);
             }
         }
-        self.follow_request();
+        self.follow_request(&dead_before);
         Ok(())
     }
 
     /// Makes a new ring due, after an operator's request has changed the members.
-    pub(super) fn follow_request(&mut self) {
+    pub(super) fn follow_request(&mut self, dead_before: &[NodeId]) {
         self.requested_changes += 1;
         self.epoch.0 += 1;
+        self.record_deaths(dead_before);
         self.remove_dead_members();
         self.check_progress();
     }

@@ -380,3 +380,36 @@ fn a_plan_includes_the_wider_ring_that_a_larger_n_needs() {
     assert_eq!((state.ring_width(), plan.copies, plan.slots), (3, 4, 64));
     assert!(plan.moved >= 16 && plan.loads.iter().all(|load| load.after == 16), "{plan:?}");
 }
+
+/// Members 1 and 2 fetch and confirm all that they can. Member 3 is down.
+fn go_on_without_n3(state: &mut State) {
+    for node in [1, 2].map(NodeId) {
+        let Some(Change { id: change, closing, .. }) = state.change else { return };
+        let partitions = state.partitions().collect();
+        let entry =
+            if closing.is_some() { Entry::Seen { change, node } } else { Entry::Hold { change, node, partitions } };
+        apply(state, &[entry]);
+    }
+}
+
+#[test]
+fn a_change_of_n_that_waits_for_a_member_is_taken_back_without_it() {
+    let mut state = State { level: LEVEL, ..formed() };
+    let other = |n| Entry::AlterKeyspace { keyspace: keyspace("other", n, 2, 2) };
+    apply(&mut state, &[create("other", 3, 2, 2), alter(2, 2, 2), other(2)]);
+    begin_copies(&mut state);
+    go_on_without_n3(&mut state);
+    let is_cut = |state: &State| state.partitions().any(|one| state.owners_of(one, ID).read.len() == 2);
+    assert!(is_cut(&state));
+    apply(&mut state, &[alter(3, 2, 2)]);
+    assert!(!is_cut(&state) && state.change.is_some(), "the new owners may still serve reads");
+    assert_eq!(state.copies_wanted(ID), Some(Copies::majority(3)));
+    let mut renewed = state.clone();
+    go_on_without_n3(&mut state);
+    assert_eq!((&state.change, has(&state)), (&None, (3, 2, 2)));
+    assert_eq!(state.wanted, [(KeyspaceId(2), Copies::majority(2))].into(), "the other request is kept");
+
+    apply(&mut renewed, &[alter(2, 2, 2), Entry::DropKeyspace { keyspace: "other".into(), seen: None }]);
+    go_on_without_n3(&mut renewed);
+    assert_eq!((has(&renewed), renewed.copies_wanted(ID)), ((3, 2, 2), Some(Copies::majority(2))));
+}

@@ -45,14 +45,12 @@ fn only_a_partition_that_a_write_quorum_has_lost_is_recorded() {
     {
         state.apply(&entry).unwrap();
     }
-    let loss = &state.rebuilds.losses[&KeyspaceId(1)];
+    let loss = &state.losses.open[&KeyspaceId(1)];
     assert_eq!((&loss.partitions, &loss.nodes), (&[PartitionId(2)].into(), &[NodeId(1), NodeId(2)].into()));
-    for node in [1, 2].map(NodeId) {
-        assert!(state.rebuilds.needs_damaged_store(node));
-        state.apply(&Entry::Rebuild { change: RebuildChange::AcceptLoss { node } }).unwrap();
-        assert!(!state.rebuilds.needs_damaged_store(node));
-    }
-    assert!(state.rebuilds.losses.is_empty());
+    let keepers = |state: &State| [1, 2, 3].map(|node| state.needs_damaged_store(NodeId(node)));
+    assert_eq!(keepers(&state), [true, true, false]);
+    state.apply(&Entry::AcceptLoss { keyspace: DEFAULT_KEYSPACE.into(), seen: None }).unwrap();
+    assert_eq!(keepers(&state), [false; 3]);
 }
 
 #[test]

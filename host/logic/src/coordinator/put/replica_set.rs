@@ -1,7 +1,7 @@
 //! The nodes that a write goes to, and the quorums that it needs among them.
 
 use crate::cluster::{Nodes, Owners};
-use crate::coordinator::quorum::Spread;
+use crate::coordinator::quorum::{Spread, Tally};
 use crate::model::id::NodeId;
 use alloc::vec::Vec;
 
@@ -67,6 +67,12 @@ impl ReplicaSet {
             ordering: [0, 1].map(|i| self.ordering[i].min(self.needed[i])),
             ..self
         }
+    }
+
+    /// An empty count of the acknowledgements of [`Self::owners`].
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        Tally::new(self.owners.len(), 0).joint(self.owner_sets, self.needed)
     }
 
     /// The owners that count towards the quorum.

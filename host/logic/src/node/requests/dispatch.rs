@@ -53,7 +53,8 @@ impl Node {
         (waiter, deadline): Client,
         mut request: Request,
     ) -> Result<(), OpError> {
-        if self.view.is_left_behind() {
+        // No other node takes a copy from a member that was declared dead, so it must acknowledge nothing.
+        if self.view.is_left_behind() || self.view.state.is_declared_dead(self.view.me) {
             return Err(OpError::NoOwner);
         }
         if self.needs_validation(&request) {

@@ -66,10 +66,13 @@ impl Node {
         mut request: Request,
         key: Key,
     ) -> Result<(), OpError> {
+        let place @ (keyspace, partition) = self.view.place_of(&key);
+        if self.view.state.losses.include(place) && !request.origin.restores() {
+            return Err(OpError::DataLost { keyspace: self.view.keyspace(keyspace)?.name.clone() });
+        }
         if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. }) {
             self.identify_write(step, &mut request);
         }
-        let (keyspace, partition) = self.view.place_of(&key);
         let is_owner = self.view.state.owners_of(partition, keyspace).read.contains(&self.view.me);
         if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.proposer.is_running(&key) {
             return self.start_peek(step, client, request, key);

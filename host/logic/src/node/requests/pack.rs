@@ -77,7 +77,11 @@ impl Node {
     /// # Errors
     /// If this node can't serve the request, however often it compares.
     fn comparison_progress(&self, Pack { attempt, span, .. }: &Pack) -> Result<ComparisonProgress, OpError> {
-        self.view.keyspace(span.keyspace)?;
+        let keyspace = self.view.keyspace(span.keyspace)?;
+        // The backup would look complete, and would push out those that have the data.
+        if self.view.state.losses.open.contains_key(&span.keyspace) {
+            return Err(OpError::DataLost { keyspace: keyspace.name.clone() });
+        }
         let owners = self.view.state.owners_of(span.partition, span.keyspace);
         let is_trusted = self.view.may_in(span.partition, Duty::Represent) && self.view.state.has_living(self.view.me);
         if !is_trusted || !owners.read.contains(&self.view.me) {
@@ -217,6 +221,7 @@ impl Node {
         let request = Request::new(Operation::Pack(Box::new(op.pack)));
         let tried = BTreeSet::from([self.view.me]);
         if matches!(waiter, Waiter::Peer { .. })
+            || matches!(error, OpError::DataLost { .. })
             || self.forward(step, (waiter, deadline), request, place, tried).is_err()
         {
             self.reply(step, waiter, Err(error));

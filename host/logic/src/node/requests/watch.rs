@@ -12,7 +12,7 @@
 mod log;
 
 use super::dispatch::Route;
-use crate::cluster::Duty;
+use crate::cluster::{Duty, State};
 use crate::coordinator::list::Watched;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
@@ -181,10 +181,10 @@ impl Node {
         !is_current && cursor.since != Since::Now
     }
 
-    /// Whether tombstone GC may have purged deletes that the watcher has not received yet.
-    fn is_purged(&self, span: &Span, since: Since) -> bool {
+    /// Whether the watcher may hold a value of which no owner has a trace: GC has purged its delete, or it was lost.
+    fn needs_reset(&self, span: &Span, since: Since) -> bool {
         let purged = self.view.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
-        matches!(since, Since::Watermark(epoch) if epoch < purged)
+        matches!(since, Since::Watermark(epoch) if epoch < purged.max(self.view.state.losses.quorum_lost_in(span.keyspace)))
     }
 
     /// Chooses the next page of changes to read for a watcher: keys from the change log, or a rescan of all watched
@@ -219,14 +219,14 @@ impl Node {
     /// a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
-        let is_purged = self.is_purged(span, cursor.since);
+        let needs_reset = self.needs_reset(span, cursor.since);
         let is_replaying = self.position(cursor).is_some() && cursor.pass.as_ref().is_some_and(|p| p.upto.is_none());
-        if is_purged || !is_replaying {
+        if needs_reset || !is_replaying {
             // Note the change log's position before the rescan starts. The watcher later gets concurrent writes from
             // the log, starting at this position.
             let head = self.cursor_at_head(span);
             let pass = Some(Pass { from: Vec::new(), upto: None, then: head.since });
-            *cursor = Cursor { since: if is_purged { Since::Ever } else { cursor.since }, pass, ..head };
+            *cursor = Cursor { since: if needs_reset { Since::Ever } else { cursor.since }, pass, ..head };
             op.reset = cursor.since == Since::Ever;
         }
         match cursor.since {
@@ -287,7 +287,7 @@ impl Node {
         let reset = op.reset;
         let Some(pass) = next.cursor.pass.take() else { return };
         let replays = pass.upto.is_none();
-        if replays && self.is_purged(&next.span, next.cursor.since) {
+        if replays && self.needs_reset(&next.span, next.cursor.since) {
             return self.finish(step, tag, Ok(Polled::empty(Cursor::new(true), true).into()));
         }
         if let Some(rest) = rest {
@@ -346,12 +346,15 @@ impl Node {
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
-    /// Fails the watch requests for partitions that this node has lost, and for dropped keyspaces.
-    pub(crate) fn end_lost_watches(&mut self, step: &mut Step<'_>) {
+    /// Fails the watch requests for partitions that this node has lost, and for keyspaces that were dropped or have lost
+    /// a write quorum since the state `before`. Their watchers then need a replay.
+    pub(crate) fn end_lost_watches(&mut self, step: &mut Step<'_>, before: &State) {
         let state = &self.view.state;
         let me = self.view.me;
         let is_lost = |(keyspace, partition)| {
-            !state.keyspaces.contains_key(&keyspace) || !state.owners_of(partition, keyspace).read.contains(&me)
+            !state.keyspaces.contains_key(&keyspace)
+                || !state.owners_of(partition, keyspace).read.contains(&me)
+                || state.losses.quorum_lost_in(keyspace) != before.losses.quorum_lost_in(keyspace)
         };
         if !self.watches.log.close(is_lost) {
             return;

@@ -1,5 +1,6 @@
 //! Tests linearizable keyspaces in a cluster of three nodes: what requests cost, and what they survive.
 
+mod losses;
 mod offers;
 
 use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, LINEARIZABLE_LEVEL, Refusal};

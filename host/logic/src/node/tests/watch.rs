@@ -1,6 +1,7 @@
 //! Tests of watches, on three nodes.
 
 use super::list::{all, note, write};
+use crate::cluster::{ChangeRequest, Entry, Keyspace, LEVEL};
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
 use crate::node::test_cluster::TestCluster;
@@ -126,4 +127,22 @@ fn a_stale_owner_stores_the_versions_that_its_replay_returns() {
     events.dedup();
     assert_eq!(events, ["reset", "a=new"]);
     assert_eq!(cluster.disk(1).record(&note(LWW, "a")), cluster.disk(2).record(&note(LWW, "a")));
+}
+
+#[test]
+fn the_death_of_a_write_quorum_resets_a_watcher_once() {
+    let mut cluster = TestCluster::new(&Limits::default());
+    cluster.state.level = LEVEL;
+    (4..=5).for_each(|id| cluster.join(id, &Limits::default()));
+    let keyspace = Keyspace { r: 1, ..cluster.state.keyspaces[&LWW].clone() };
+    cluster.apply(&Entry::AlterKeyspace { keyspace });
+    let mut cursor = Cursor::new(true);
+    put(&mut cluster, "a", "1");
+    assert_eq!(read(&mut cluster, 1, &mut cursor), ["reset", "a=1"]);
+    for (gone, events) in [(2, &[][..]), (3, &["reset", "a=1"])] {
+        let request = ChangeRequest::Leave { node: NodeId(gone), dead: true };
+        cluster.apply(&Entry::Change { request, seen: None });
+        assert_eq!(read(&mut cluster, 1, &mut cursor), events);
+    }
+    assert!(read(&mut cluster, 1, &mut cursor).is_empty());
 }

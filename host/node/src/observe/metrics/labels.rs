@@ -111,6 +111,7 @@ impl Outcome {
                 | OpError::NoOwner
                 | OpError::NoAdmittedOwner
                 | OpError::Restoring { .. }
+                | OpError::DataLost { .. }
                 | OpError::NotUpgraded { .. }
                 | OpError::ClockOff { .. }
                 | OpError::NoDot { .. },

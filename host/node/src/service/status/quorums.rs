@@ -4,8 +4,9 @@ use super::regions::{failure_causes, reachable_members};
 use crate::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::State;
-use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId, RegionId};
+use mks_logic::cluster::{Copies, REVERT_LEVEL, State};
+use mks_logic::coordinator::availability::Availability;
+use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::protocol::error::OpError;
 use mks_proto::v1::PartitionCounts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,14 +52,14 @@ pub fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     }
     let reached = reachable_members(handle, &state);
     let mut counts = PartitionCounts::default();
-    let groups = Alike::all(&state);
+    let failing =
+        failing_partitions(&Availability { home: state.regions.of(handle.node), reached: &reached }.outages(&state));
     let widest = state.keyspaces.values().map(|keyspace| keyspace.n).max().unwrap_or(0);
-    let home = state.regions.of(handle.node);
     for partition in state.partitions() {
-        if state.owners(partition, widest).iter().all(|owner| reached.contains(owner)) {
-            counts.whole += 1;
-        } else if groups.iter().any(|alike| alike.lack_owners(&state, &reached, partition, home)) {
+        if failing.contains(&partition) {
             counts.unavailable += 1;
+        } else if state.owners(partition, widest).iter().all(|owner| reached.contains(owner)) {
+            counts.whole += 1;
         } else {
             counts.degraded += 1;
         }
@@ -66,47 +67,24 @@ pub fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     Some(counts)
 }
 
-/// Keyspaces that have the same owners and need the same quorum.
-struct Alike<'a> {
-    /// Any one of the keyspaces.
-    id: KeyspaceId,
-    /// The larger of R and W.
-    quorum: u8,
-    names: Vec<&'a str>,
+fn failing_partitions(outages: &BTreeMap<KeyspaceId, BTreeSet<PartitionId>>) -> BTreeSet<PartitionId> {
+    outages.values().flatten().copied().collect()
 }
 
-impl<'a> Alike<'a> {
-    fn all(state: &'a State) -> Vec<Self> {
-        let mut groups = BTreeMap::new();
-        for (&id, keyspace) in &state.keyspaces {
-            let quorum = keyspace.r.max(keyspace.w);
-            let group = groups.entry((keyspace.n, quorum, state.is_regional(id)));
-            group.or_insert_with(|| Self { id, quorum, names: Vec::new() }).names.push(&keyspace.name);
-        }
-        groups.into_values().collect()
-    }
-
-    /// Whether too few owners of a partition are reached for the requests of the region `home`.
-    fn lack_owners(&self, state: &State, reached: &BTreeSet<NodeId>, partition: PartitionId, home: RegionId) -> bool {
-        let owners = state.owners_in(partition, self.id, home).old;
-        owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(self.quorum.into())
-    }
+/// The step that takes back the running change of a keyspace's N, R or W.
+fn take_back_step(state: &State, id: KeyspaceId) -> Option<String> {
+    let can_return = state.level >= REVERT_LEVEL && state.change.as_ref()?.closing.is_none();
+    let (Copies { n, r, w }, _) = state.copies(id).filter(|(now, next)| can_return && now != next)?;
+    let name = &state.keyspaces.get(&id)?.name;
+    Some(format!("Or take the running change back: mks keyspace alter {name} --n {n} --r {r} --w {w}"))
 }
 
-/// The warning about partitions that have fewer reachable owners than the R or W of a keyspace. A regional keyspace
-/// counts the owners that the requests of `me` use.
+/// The warning about partitions that lack a quorum for the requests of `me`.
 fn missing_owners_warning(state: &State, me: NodeId, reached: &BTreeSet<NodeId>) -> Option<Warning> {
     let home = state.regions.of(me);
-    let mut partitions = BTreeSet::new();
-    let mut names: Vec<&str> = Vec::new();
-    for alike in Alike::all(state) {
-        let lacks = |partition: &_| alike.lack_owners(state, reached, *partition, home);
-        let mut lacking = state.partitions().filter(lacks).peekable();
-        if lacking.peek().is_some() {
-            names.extend(&alike.names);
-        }
-        partitions.extend(lacking);
-    }
+    let outages = Availability { home, reached }.outages(state);
+    let partitions = failing_partitions(&outages);
+    let names: Vec<&str> = outages.keys().map(|id| state.keyspaces[id].name.as_str()).collect();
     let place = state.regions.get(home).map(|region| format!(" in region {:?}", region.name)).unwrap_or_default();
     let more = names.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
@@ -118,6 +96,7 @@ fn missing_owners_warning(state: &State, me: NodeId, reached: &BTreeSet<NodeId>)
             state.partitions().count(),
             names[..names.len().min(NAMED_MAX)].join(", ")
         );
-        Code::QuorumMissing.warn(text, "mks node list")
+        let steps = outages.keys().filter_map(|id| take_back_step(state, *id)).take(NAMED_MAX).collect();
+        Warning { steps, ..Code::QuorumMissing.warn(text, "mks node list") }
     })
 }

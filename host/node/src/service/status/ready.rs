@@ -27,6 +27,12 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
     if lifecycle.has_handed_over.load(Ordering::Relaxed) && !stays {
         return see_log(Code::Stopping, "this node is leaving; it serves requests until node.drain_ms has passed");
     }
+    if state.is_declared_dead(handle.node) {
+        return see_log(
+            Code::Stopping,
+            "this node was declared dead; it serves no requests, and ends when it is removed",
+        );
+    }
     let copying = lifecycle.copying.load();
     if lifecycle.opened.get().is_none() || copying.is_some() {
         return see_log(Code::StoreOpening, copying.as_deref().map_or("this node opens its store", String::as_str));

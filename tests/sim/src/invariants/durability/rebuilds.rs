@@ -17,7 +17,8 @@ impl Invariant for Rebuilds {
 
     fn recovered(&mut self, sim: &SimState) -> Verdict {
         sim.count_checks(usize::from(sim.plan.faults.has(Fault::Damage)));
-        let loss = sim.log.state.rebuilds.losses.get(&KEYSPACE).filter(|_| !sim.has_damaged_two && sim.w_min > 1);
+        let loss =
+            sim.losses.get(&KEYSPACE).filter(|loss| !loss.nodes.is_empty() && !sim.has_damaged_two && sim.w_min > 1);
         loss.map_or(Ok(()), |loss| {
             Err(format!("only one store was damaged at a time, but the cluster records {loss:?}"))
         })

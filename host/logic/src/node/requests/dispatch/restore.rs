@@ -1,6 +1,6 @@
 //! Keeps clients out of a keyspace while a restore fills it, and keeps the restore out afterwards.
 
-use crate::cluster::State;
+use crate::cluster::{Keyspace, State};
 use crate::model::id::{Key, KeyspaceId};
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
@@ -25,13 +25,21 @@ impl Node {
             .unwrap_or(OpError::Busy { operations: self.operations() as u64 }))
     }
 
-    /// Ends the requests for single keys of each keyspace that was closed or opened since the state `before`. They
-    /// would otherwise restart in the new epoch, and so get past [`Self::check_restore`].
-    pub(crate) fn end_ops_across_restore(&mut self, step: &mut Step<'_>, before: &State) {
-        if before.backups.restores.is_empty() && self.view.state.backups.restores.is_empty() {
+    /// Ends the requests for single keys of each keyspace that was closed or opened since the state `before`, or is
+    /// linearizable and has a new loss. They would otherwise restart in the new epoch, and so get past their checks.
+    pub(crate) fn end_ops_across_closing(&mut self, step: &mut Step<'_>, before: &State) {
+        let is_open = |state: &State| state.backups.restores.is_empty() && state.losses.open.is_empty();
+        if is_open(before) && is_open(&self.view.state) {
             return;
         }
-        let began = |state: &State, id: KeyspaceId| state.backups.restores.get(&id).map(|restore| restore.epoch);
+        let began = |state: &State, id: KeyspaceId| {
+            let loss =
+                state.losses.open.get(&id).filter(|_| state.keyspaces.get(&id).is_some_and(Keyspace::is_linearizable));
+            (
+                state.backups.restores.get(&id).map(|restore| restore.epoch),
+                loss.map(|loss| (loss.epoch, loss.partitions.len())),
+            )
+        };
         let is_affected = |op: &Op| {
             let has_changed = |key: &Key| began(before, key.keyspace) != began(&self.view.state, key.keyspace);
             op.waiter != Waiter::Replied && op.kind.key().is_some_and(has_changed)

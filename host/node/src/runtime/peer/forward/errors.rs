@@ -47,6 +47,7 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
         OpError::Restoring { keyspace, backup } => {
             WireError::Restoring(ForwardedRestoring { keyspace: keyspace.clone(), backup: backup.clone() })
         }
+        OpError::DataLost { keyspace } => WireError::DataLost(keyspace.clone()),
         OpError::NotPacked(reason) => WireError::NotPacked(reason.clone()),
         OpError::NoOwner | OpError::NoAdmittedOwner => WireError::NoOwner(true),
         OpError::InProgress => WireError::UnderWay(true),
@@ -114,6 +115,7 @@ pub(super) fn error(wire: WireError) -> Result<OpError, Malformed> {
         }
         WireError::Forgotten(_) => OpError::Forgotten,
         WireError::Restoring(ForwardedRestoring { keyspace, backup }) => OpError::Restoring { keyspace, backup },
+        WireError::DataLost(keyspace) => OpError::DataLost { keyspace },
         WireError::NotPacked(reason) => OpError::NotPacked(reason),
         WireError::NoOwner(_) => OpError::NoOwner,
         WireError::UnderWay(_) => OpError::InProgress,

@@ -1,9 +1,9 @@
-//! Warnings about rebuilds, and about the data that they could not bring back.
+//! Warnings about rebuilds.
 
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::{Loss, RebuildStage, State};
+use mks_logic::cluster::{RebuildStage, State};
 use mks_logic::model::id::NodeId;
 
 /// One warning for each member whose rebuild is requested or has not ended.
@@ -40,25 +40,6 @@ pub(in crate::service::status) fn not_ready(handle: &Handle) -> Option<Warning> 
     (!is_needed).then(|| rebuilding(handle.node, stage))
 }
 
-pub(in crate::service::status) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
-    let held = handle.lifecycle.rebuild_held.load_full();
-    let held = held.map(|why| Code::RebuildWaits.warn_on(handle.node, why.as_str(), SHOW_LOG));
-    let lost = state.rebuilds.losses.iter().filter_map(|(id, loss)| Some(lost(&state.keyspaces.get(id)?.name, loss)));
-    held.into_iter().chain(lost).collect()
-}
-
-fn lost(keyspace: &str, Loss { partitions, nodes, .. }: &Loss) -> Warning {
-    let owners = Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ");
-    let text = format!(
-        "keyspace {keyspace:?} may have lost acknowledged writes and deletes in {} partitions: a whole write quorum \
-         had damage there. The damaged stores are kept on {owners}",
-        partitions.len()
-    );
-    let accept =
-        |node: &NodeId| format!("Then let {node} delete its damaged store: mks node rebuild {} --accept-loss", node.0);
-    let restore = "Check the data, and restore what is missing from a backup: mks restore --help".to_owned();
-    Warning {
-        steps: [restore].into_iter().chain(nodes.iter().map(accept)).collect(),
-        ..Code::DataLost.warn(text, "mks epoch")
-    }
+pub(in crate::service::status) fn warning(handle: &Handle) -> Option<Warning> {
+    handle.lifecycle.rebuild_held.load_full().map(|why| Code::RebuildWaits.warn_on(handle.node, why.as_str(), SHOW_LOG))
 }

@@ -1,0 +1,29 @@
+//! Warnings about the data that dead members and damaged stores have taken along.
+
+use mks_format::warning::{Code, Warning};
+use mks_logic::cluster::{Keyspace, Loss, State};
+use mks_logic::model::id::NodeId;
+
+pub(super) fn warnings(state: &State) -> impl Iterator<Item = Warning> {
+    state.losses.open.iter().filter_map(|(id, loss)| Some(lost(state, state.keyspaces.get(id)?, loss)))
+}
+
+fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Loss) -> Warning {
+    let name = &keyspace.name;
+    let cause = match Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ") {
+        owners if owners.is_empty() => "their owners were declared dead".to_owned(),
+        owners => format!("a whole write quorum had damage there. The damaged stores are kept on {owners}"),
+    };
+    let requests = if keyspace.is_linearizable() { ", and linearizable requests fail in those partitions" } else { "" };
+    let text = format!(
+        "keyspace {name:?} may have lost acknowledged writes and deletes in {} of {} partitions: {cause}. Backups leave \
+         the keyspace out{requests}",
+        partitions.len(),
+        state.partitions().count()
+    );
+    let steps = vec![
+        format!("Bring back what is missing: mks restore --at now --from REPOSITORY --keyspace {name} --missing"),
+        format!("Or go on with what is left: mks keyspace accept-loss {name}"),
+    ];
+    Warning { steps, ..Code::DataLost.warn(text, "mks epoch") }
+}
