@@ -4,6 +4,7 @@ use super::{create, settings};
 use mks_client::{Client, key};
 use mks_tests_cluster::{Cluster, DEADLINE, Pauses};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -87,4 +88,36 @@ async fn no_id_is_given_twice_while_nodes_are_killed_and_paused() {
 #[ignore = "takes minutes"]
 async fn none_of_ten_thousand_ids_is_given_twice() {
     assert_unique(10_000, 3).await;
+}
+
+/// Draws 10,000 ids at once, through one client with its default settings. `victim` is killed after the first third.
+async fn assert_burst_counts_once(victim: Option<u64>) {
+    const CALLS: usize = 10_000;
+    let mut cluster = Cluster::of(3);
+    create(&cluster, settings("ids", Some("pn-counter"), true)).await;
+    let client = Client::new(cluster.addresses().split(',')).unwrap();
+    let call = |client: Client| async move { client.add_and_get(key("ids", "order"), 1).await };
+    let mut calls: JoinSet<_> = (0..CALLS).map(|_| call(client.clone())).collect();
+    let (mut ids, mut unknown) = (BTreeSet::new(), 0);
+    while let Some(outcome) = calls.join_next().await {
+        match outcome.unwrap() {
+            Ok(id) => assert!(ids.insert(id), "{id} was given twice"),
+            Err(error) if victim.is_some() => unknown += usize::from(error.may_have_happened()),
+            Err(error) => panic!("{error}"),
+        }
+        if let Some(victim) = victim.filter(|_| calls.len() == CALLS - CALLS / 3) {
+            cluster.node_mut(victim).kill();
+        }
+    }
+    let count = usize::try_from(call(client).await.unwrap()).unwrap() - 1;
+    println!("{} ids, {unknown} draws with an unknown outcome, and the count {count}", ids.len());
+    assert!((ids.len()..=ids.len() + unknown).contains(&count));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes a minute"]
+async fn each_of_ten_thousand_draws_at_once_counts_once() {
+    for victim in [None, Some(1), Some(2), Some(3)] {
+        assert_burst_counts_once(victim).await;
+    }
 }
