@@ -101,6 +101,24 @@ def test_a_client_fails_while_its_region_is_down_and_moves_when_that_is_removed(
     assert nodes <= {3, 4} and regions == {"us"}
 
 
+@pytest.mark.parametrize("region", [None, "eu"])
+def test_a_client_uses_its_fallback_while_no_node_of_its_region_is_alive(world, region):
+    client = Client("n.invalid:1", region=region, fallback_region="us")
+    world.work(client)
+    world.down = {1}
+    assert world.work(client) == ({2}, {"eu"})
+    world.down = {1, 2}
+    client.get("k")
+    nodes, regions = world.work(client)
+    assert nodes <= {3, 4} and regions == {"us"}
+    world.down = set()
+    world.work(client)
+    assert world.work(client)[1] == {"eu"}
+    # An earlier attempt may have gone to the fallback.
+    client.apply("k", "add 1", request_id=new_request_id())
+    assert world.requests[-1][1] == ""
+
+
 def test_a_write_that_is_refused_for_a_removed_region_continues_in_another(world):
     client = Client("n.invalid:1")
     world.work(client)

@@ -5,10 +5,10 @@ import { eventually, PATIENT, test } from "./cluster.js";
 import { admin, BROKEN, encoded, FakeNode, kv, refusal } from "./fake-node.js";
 
 /** Node i + 1 is in `regions[i]`, or "gone". Returns the list that collects the node and the region of each get. */
-function form(nodes: FakeNode[], regions: string[]): string[] {
+function form(nodes: FakeNode[], regions: string[], dead = ""): string[] {
   const requests: string[] = [];
   const all = nodes.map(({ address }, at) => ({ node: at + 1, clientAddress: address, region: regions[at] }));
-  const members = all.filter(({ region }) => region !== "gone");
+  const members = all.filter(({ region }) => region !== "gone").map((one) => ({ ...one, alive: one.region !== dead }));
   const ranges = [{ owners: members.map(({ node }) => node).reverse() }];
   for (const [at, node] of nodes.entries()) {
     node.answer("Admin/Identity", encoded(admin.IdentityResponse, { cluster: "ours", node: at + 1 }));
@@ -56,6 +56,17 @@ test("a client fails while its region is down, and moves when that is removed", 
   const later = form([eu, us], ["gone", "us"]);
   await client.get("k");
   assert.deepEqual(later, ["2 us"]);
+});
+
+test("a client uses its fallback while no node of its region is alive", async () => {
+  using eu = await FakeNode.start();
+  using us = await FakeNode.start();
+  const requests = form([eu, us], ["eu", "us"], "eu");
+  using client = new Client(us.address, { ...PATIENT, region: "eu", fallbackRegion: "us" });
+  await client.get("k");
+  assert.deepEqual(requests, ["2 us"]);
+  const later = form([eu, us], ["eu", "us"]);
+  await eventually("the client is back", async () => (await client.get("k")) && later.includes("1 eu"));
 });
 
 test("a write that is refused for a removed region continues in another", async () => {

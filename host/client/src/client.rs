@@ -65,6 +65,8 @@ pub struct Client {
     pub(crate) sent_ids: Arc<SentIds>,
     /// The region that the user has chosen, or empty.
     pub(crate) configured_region: String,
+    /// The region of [`Self::with_fallback_region`], or empty.
+    pub(crate) fallback_region: String,
     /// The region that each of the caller's request ids was sent with.
     regions_of_ids: Arc<SentIds>,
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
@@ -99,6 +101,7 @@ impl Client {
             hedging: Arc::default(),
             sent_ids: Arc::default(),
             configured_region: String::new(),
+            fallback_region: String::new(),
             regions_of_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
             counter_keyspaces: Arc::default(),
@@ -132,6 +135,13 @@ impl Client {
         Ok(Self { configured_region: region.to_owned(), routes: None, ..self })
     }
 
+    /// Returns a client that uses this region while that sees no member of the client's own region alive. It may lack
+    /// the latest writes. This takes effect with [`Self::discover`].
+    #[must_use]
+    pub fn with_fallback_region(self, region: &str) -> Self {
+        Self { fallback_region: region.to_owned(), routes: None, ..self }
+    }
+
     /// The region that the client names in its requests. `None` in a cluster without regions. A client that does not
     /// route by the ring has only the region of [`Self::with_region`].
     #[must_use]
@@ -154,7 +164,8 @@ impl Client {
     pub(crate) fn name_write_region(&self, options: &mut WriteOptions) {
         let Some(region) = self.region().filter(|_| options.region.is_empty()) else { return };
         let id = &options.request_id[..];
-        if options.retried && region != self.configured_region && !self.regions_of_ids.went_to(id, &region) {
+        let is_fixed = region == self.configured_region && self.fallback_region.is_empty();
+        if options.retried && !is_fixed && !self.regions_of_ids.went_to(id, &region) {
             return;
         }
         self.regions_of_ids.record(Some(id).filter(|id| !id.is_empty()), &region);

@@ -208,7 +208,8 @@ impl Discovery {
     /// Finds the client's region, and leaves out the nodes of others.
     async fn locate(&self, Description { keyspaces, ring, mut members }: Description, before: &Routes) -> Fetched {
         let (configured, seeds) = (&self.seeds.configured_region, self.seeds.addresses());
-        let survey = Survey { configured, seeds, members: &members, source: &ring.region };
+        let fallback = &self.seeds.fallback_region;
+        let survey = Survey { configured, fallback, seeds, members: &members, source: &ring.region };
         let home = before.home.next(survey, |seed| self.node_at(seed)).await;
         members.retain(|member| home.includes(member));
         // Skip members that gossip reports as down, unless the reporting node is itself in a minority partition.

@@ -205,6 +205,8 @@ class Client(_Wrapper[AsyncClient]):
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         region: The region that the client stays in, if the cluster has regions. None: that of the first of `addresses`
             that answers.
+        fallback_region: The region to use while it sees no node of the client's own region alive. It may lack the
+            latest writes.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -220,6 +222,7 @@ class Client(_Wrapper[AsyncClient]):
         idempotent: bool = False,
         route: bool = True,
         region: str | None = None,
+        fallback_region: str | None = None,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         self._inner = _ThreadedClient(
@@ -232,6 +235,7 @@ class Client(_Wrapper[AsyncClient]):
             idempotent=idempotent,
             route=route,
             region=region,
+            fallback_region=fallback_region,
             grpc_options=grpc_options,
         )
 

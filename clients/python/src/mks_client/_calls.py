@@ -235,7 +235,7 @@ class Call:
         """A retry that names a region asks only there for earlier attempts. So it names none if one went elsewhere."""
         nodes, options = self._scope.nodes, self._options
         name = self._scope.region or nodes.home.name
-        if self._scope.region or name == nodes.home.configured or not isinstance(options, kv.WriteOptions):
+        if self._scope.region or name == nodes.home.fixed or not isinstance(options, kv.WriteOptions):
             return name
         return "" if options.retried and nodes.named_regions.get(options.request_id) != name else name
 

@@ -64,6 +64,8 @@ class AsyncClient:
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         region: The region that the client stays in, if the cluster has regions. None: that of the first of `addresses`
             that answers.
+        fallback_region: The region to use while it sees no node of the client's own region alive. It may lack the
+            latest writes.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -81,14 +83,16 @@ class AsyncClient:
         idempotent: bool = False,
         route: bool = True,
         region: str | None = None,
+        fallback_region: str | None = None,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         if to_region(region) == "all":
             raise ValueError('a client stays in one region; for requests to all, use client.options(region="all")')
         attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
         runtime = type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {}))
+        fallback = to_region(fallback_region) or ""
         self._scope = Scope(
-            Nodes(runtime, route=checked(route, bool, "route"), region=region or ""),
+            Nodes(runtime, route=checked(route, bool, "route"), region=region or "", fallback_region=fallback),
             to_keyspace(keyspace),
             positive_seconds(timeout, "timeout"),
             attempt,

@@ -189,7 +189,7 @@ export class Call<Request, Response> {
   #region(): string {
     const { nodes, region } = this.#scope;
     const name = regionOf(this.#scope);
-    if (region || name === nodes.discovery.home.configured || !this.#write?.retried) return name;
+    if (region || name === nodes.discovery.home.fixed || !this.#write?.retried) return name;
     return nodes.namedRegions.get(uuidText(this.#write.requestId)) === name ? name : "";
   }
 

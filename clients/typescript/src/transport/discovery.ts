@@ -54,6 +54,7 @@ export class Discovery {
     this.home = new Home(
       seeds.map((seed) => seed.address),
       settings.region,
+      settings.fallbackRegion,
     );
     // A single address can't lead to the wrong region.
     if (!settings.routes || (seeds.length === 1 && !settings.region)) this.located.set();

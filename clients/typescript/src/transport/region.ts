@@ -5,19 +5,26 @@ import { parseAddress } from "./settings.js";
 
 /** The region that a client stays in: the configured one, or that of its first address that answers. */
 export class Home {
-  readonly configured: string;
+  /** The region that all requests of the client name, if the caller can rely on that. */
+  readonly fixed: string;
   /** Empty in a cluster without regions, and while the client does not know its region. */
   name: string;
   /** Whether the name is configured, and the cluster has not had such a region yet. */
   isMissing = false;
+  readonly #configured: string;
+  readonly #fallback: string;
+  /** The region that the client returns to, while it uses its fallback. */
+  #left = "";
   readonly #seeds: readonly string[];
   #regions = new Map<bigint | undefined, string>();
   #advertised = new Map<string, bigint>();
   readonly #answered = new Map<string, bigint>();
 
-  constructor(seeds: readonly string[], configured: string) {
+  constructor(seeds: readonly string[], configured: string, fallback: string) {
     this.#seeds = seeds;
-    this.configured = configured;
+    this.#configured = configured;
+    this.#fallback = fallback;
+    this.fixed = fallback ? "" : configured;
     this.name = configured;
   }
 
@@ -41,15 +48,19 @@ export class Home {
   takeMembers(members: MemberStatus[]): void {
     const regions = new Map(members.filter(({ region }) => region).map(({ node, region }) => [node, region]));
     const exists = (name: string) => [...regions.values()].includes(name);
+    if (exists(this.#left)) this.name = this.#left;
     if (regions.size === 0) {
       this.name = "";
       this.isMissing = false;
     } else if (this.isMissing || !this.hasRegions) {
-      this.name = this.configured;
+      this.name = this.#configured;
       this.isMissing = this.name !== "" && !exists(this.name);
     } else if (!exists(this.name)) {
       this.name = "";
     }
+    const isDead = exists(this.name) && !members.some(({ region, alive }) => alive && region === this.name);
+    this.#left = isDead && exists(this.#fallback) ? this.name : "";
+    if (this.#left) this.name = this.#fallback;
     this.#regions = regions;
     this.#advertised = new Map();
     // A node may have the address of the dead one that it replaces.

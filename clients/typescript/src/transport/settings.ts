@@ -42,6 +42,8 @@ export interface ConnectionOptions {
   route?: boolean | undefined;
   /** The region that the client stays in, if there are regions. Default: that of the first address that answers. */
   region?: string | undefined;
+  /** The region to use while it sees no node of the client's own region alive. It may lack the latest writes. */
+  fallbackRegion?: string | undefined;
   /** Channel options of grpc-js, which replace the client's own. */
   grpcOptions?: ChannelOptions | undefined;
 }
@@ -52,6 +54,7 @@ export const CONNECTION: Checks<ConnectionOptions> = {
   attemptTimeoutMs: check.duration,
   route: check.boolean,
   region: check.name,
+  fallbackRegion: check.name,
   grpcOptions: check.object,
 };
 
@@ -68,6 +71,7 @@ export class Settings {
   readonly attemptTimeout: number;
   readonly routes: boolean;
   readonly region: string;
+  readonly fallbackRegion: string;
   readonly metadata = new Metadata();
   readonly #tls: SecureContext | undefined;
   readonly #channelOptions: ChannelOptions;
@@ -81,6 +85,7 @@ export class Settings {
     this.attemptTimeout = Math.min(options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_MAX);
     this.routes = options.route ?? true;
     this.region = options.region ?? "";
+    this.fallbackRegion = options.fallbackRegion ?? "";
     if (this.region === "all") {
       throw new TypeError('a client stays in one region; for requests to all, use client.options({ region: "all" })');
     }

@@ -23,6 +23,8 @@ pub(crate) fn is_unknown_region(error: &Error) -> bool {
 pub(crate) struct Home {
     /// Empty in a cluster without regions.
     pub(crate) name: String,
+    /// The region that the client returns to, while `name` is its fallback.
+    pub(crate) left: Option<String>,
     /// The user has configured the name, and the cluster has not had such a region yet.
     pub(crate) is_missing: bool,
     /// The seeds that may get requests.
@@ -38,6 +40,8 @@ pub(crate) struct Home {
 pub(crate) struct Survey<'a> {
     /// The region that the user has chosen, or empty.
     pub(crate) configured: &'a str,
+    /// The region for the time in which no member of that one is alive, or empty.
+    pub(crate) fallback: &'a str,
     pub(crate) seeds: &'a [String],
     pub(crate) members: &'a [MemberStatus],
     /// The region of the node that has listed the members. It counts if no seed answers.
@@ -47,6 +51,11 @@ pub(crate) struct Survey<'a> {
 impl Survey<'_> {
     fn has_region(&self, name: &str) -> bool {
         !name.is_empty() && self.members.iter().any(|member| member.region == name)
+    }
+
+    fn falls_back_from(&self, name: &str) -> bool {
+        let is_alive = self.members.iter().any(|member| member.region == name && member.alive);
+        !is_alive && self.has_region(name) && self.has_region(self.fallback)
     }
 
     fn region_of(&self, node: u64) -> Option<&str> {
@@ -87,19 +96,20 @@ impl Home {
                 break;
             }
         }
-        let fallback = if survey.has_region(survey.source) { survey.source } else { any.region.as_str() };
-        let name = name.unwrap_or_else(|| fallback.to_owned());
+        let default = if survey.has_region(survey.source) { survey.source } else { any.region.as_str() };
+        let mut name = name.unwrap_or_else(|| default.to_owned());
+        let left = survey.falls_back_from(&name).then(|| std::mem::replace(&mut name, survey.fallback.to_owned()));
         let is_home = |seed: &String| survey.region_at(seed, &answered) == Some(name.as_str());
         let (seeds, mut abroad): (Vec<_>, Vec<_>) = survey.seeds.iter().cloned().partition(is_home);
         let others = survey.members.iter().filter(|one| one.region != name);
         abroad.extend(others.map(|one| one.client_address.clone()).filter(|address| !survey.seeds.contains(address)));
-        Self { is_missing: !survey.has_region(&name), name, seeds, abroad, answered }
+        Self { is_missing: !survey.has_region(&name), name, left, seeds, abroad, answered }
     }
 
     /// The region that the client has without asking its seeds. A region that was removed does not count.
     fn kept(&self, survey: Survey<'_>) -> Option<String> {
-        if survey.has_region(&self.name) {
-            return Some(self.name.clone());
+        if let Some(name) = self.left.iter().chain([&self.name]).find(|name| survey.has_region(name)) {
+            return Some(name.clone());
         }
         let is_first = self.name.is_empty() || self.is_missing;
         (is_first && !survey.configured.is_empty()).then(|| survey.configured.to_owned())
@@ -140,12 +150,13 @@ mod tests {
     use std::future::ready;
 
     /// Refreshes `before`. Node `i` advertises "n:i" and is in the `i`th region. "x:i" also leads to it, and no node
-    /// answers at "down:i".
+    /// answers at "down:i". The fallback region is "spare".
     async fn next(before: &Home, configured: &str, seeds: &str, regions: &[&str]) -> Home {
         let member = |(node, region): (u64, &&str)| MemberStatus {
             node,
             client_address: format!("n:{node}"),
-            region: (*region).to_owned(),
+            region: region.trim_start_matches("dead ").to_owned(),
+            alive: !region.starts_with("dead "),
             ..MemberStatus::default()
         };
         let members: Vec<_> = (1..).zip(regions).filter(|(_, region)| **region != "gone").map(member).collect();
@@ -154,7 +165,9 @@ mod tests {
             assert!(regions.iter().any(|region| !region.is_empty()), "a cluster without regions gets no further call");
             ready(seed.split_once(':').filter(|(host, _)| *host != "down").and_then(|(_, node)| node.parse().ok()))
         };
-        before.next(Survey { configured, seeds: &seeds, members: &members, source: "us" }, node_at).await
+        before
+            .next(Survey { configured, fallback: "spare", seeds: &seeds, members: &members, source: "us" }, node_at)
+            .await
     }
 
     #[tokio::test]
@@ -172,6 +185,21 @@ mod tests {
             assert_eq!(home.name, "eu");
             assert_eq!(next(&home, configured, "down:1 n:2", &["gone", "ap", "us"]).await.name, "ap");
             assert_eq!(next(&home, configured, "down:1", &["gone", "ap", "us"]).await.name, "us");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_uses_its_fallback_while_no_member_of_its_region_is_alive() {
+        let mut home = Home::default();
+        for (regions, expected) in [
+            (["dead eu", "eu", "spare"], "eu"),
+            (["dead eu", "dead eu", "us"], "eu"),
+            (["dead eu", "dead eu", "spare"], "spare"),
+            (["dead eu", "dead eu", "spare"], "spare"),
+            (["eu", "dead eu", "spare"], "eu"),
+        ] {
+            home = next(&home, "", "n:1 n:3", &regions).await;
+            assert_eq!((&*home.name, home.seeds.len()), (expected, 1), "{regions:?}");
         }
     }
 

@@ -2,7 +2,8 @@
 
 use super::driver::Driver;
 use super::suite::eventually;
-use mks_tests_cluster::{Cluster, NodeSetup, mks_at};
+use mks_client::Client;
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_at};
 use serde_json::json;
 use std::net::SocketAddr;
 
@@ -49,7 +50,12 @@ fn all_clients_stay_in_their_region_until_it_is_removed() {
         eventually("the write has reached the other region", arrived);
     }
 
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let connecting = async { Client::new([us.to_string()])?.with_fallback_region("eu").discover().await };
+    let with_fallback = runtime.block_on(connecting).unwrap();
+
     cluster.node_mut(2).kill();
+    eventually("a client with a fallback writes", || runtime.block_on(with_fallback.put_text("key", "value")).is_ok());
     let reads: Vec<_> = drivers.iter().zip(&keys).map(|(driver, key)| driver.send(key.op("get"))).collect();
     for error in reads.into_iter().map(|read| read.error()["message"].take()) {
         assert!(error.as_str().unwrap().replace('\'', "\"").contains("region \"us\""), "{error}");

@@ -44,8 +44,8 @@ class _Member:
 
 
 class Discovery:
-    def __init__(self, runtime: Runtime, *, is_on: bool, region: str) -> None:
-        self.home = Home(runtime.settings.addresses, region)
+    def __init__(self, runtime: Runtime, *, is_on: bool, region: str, fallback_region: str) -> None:
+        self.home = Home(runtime.settings.addresses, region, fallback_region)
         self.routes = _NO_ROUTES
         self.definitions: dict[str, admin.KeyspaceDefinition] = {}
         """The settings of each keyspace at the last refresh. They may be outdated, so they can't allow a retry."""

@@ -67,12 +67,12 @@ def _best_first(nodes: dict[str, Place], route: Route) -> list[str]:
 class Nodes:
     """The nodes of a client. One address comes first among equals. It is random, to spread the load."""
 
-    def __init__(self, runtime: Runtime, *, route: bool, region: str = "") -> None:
+    def __init__(self, runtime: Runtime, *, route: bool, region: str = "", fallback_region: str = "") -> None:
         self.runtime = runtime
         self.addresses = runtime.settings.addresses
         """The addresses that the caller has given."""
         self.given = Route(tuple(self.addresses))
-        self.discovery = Discovery(runtime, is_on=route, region=region)
+        self.discovery = Discovery(runtime, is_on=route, region=region, fallback_region=fallback_region)
         self.home = self.discovery.home
         self.must_locate = route and (region != "" or len(self.addresses) > 1)
         """Whether an address may lead to another region, and the client has not asked for the regions yet."""

@@ -8,14 +8,17 @@ from .._proto import admin
 class Home:
     """The region that a client stays in: the configured one, or that of its first address that answers."""
 
-    def __init__(self, given: list[str], configured: str) -> None:
-        self.configured = configured
+    def __init__(self, given: list[str], configured: str, fallback: str) -> None:
+        self.fixed = "" if fallback else configured
+        """The region that all requests of the client name, if the caller can rely on that."""
         self.name = configured
         """Empty in a cluster without regions, and while the client does not know its region."""
         self.is_missing = False
         """Whether the name is configured, and the cluster has not had such a region yet."""
         self.has_regions = False
-        self._given = given
+        self._given, self._configured, self._fallback = given, configured, fallback
+        self._left = ""
+        """The region that the client returns to, while it uses its fallback."""
         self._regions: dict[int, str] = {}
         self._advertised: dict[str, int] = {}
         self._answered: dict[str, int | None] = {}
@@ -35,13 +38,19 @@ class Home:
 
     def take_members(self, members: Sequence[admin.MemberStatus]) -> None:
         regions = {one.node: one.region for one in members if one.region}
+        if self._left in regions.values():
+            self.name = self._left
         if not regions:
             self.name, self.is_missing = "", False
         elif self.is_missing or not self.has_regions:
-            self.name = self.configured
+            self.name = self._configured
             self.is_missing = self.name != "" and self.name not in regions.values()
         elif self.name and self.name not in regions.values():
             self.name, self._answered = "", {}
+        is_dead = self.name in regions.values() and not any(one.alive and one.region == self.name for one in members)
+        self._left = self.name if is_dead and self._fallback in regions.values() else ""
+        if self._left:
+            self.name = self._fallback
         # A node may have the address of the dead one that it replaces.
         self._advertised = {one.client_address: one.node for one in sorted(members, key=lambda one: one.alive)}
         self._regions, self.has_regions = regions, bool(regions)
