@@ -237,7 +237,7 @@ groups:
 
       - alert: MksWarning
         expr: |
-          mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
+          mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_(FAILED|DAMAGED|OVERDUE)|RESTORING"} > 0
           unless mks_warnings{code=~"ENGINE_MEMORY_LOW|REGION_CUT"}
         for: 15m
         labels: {severity: warning}

@@ -33,7 +33,10 @@ pub(crate) async fn catalog(handle: &Handle, with_users: bool) -> Result<Catalog
     }
     state.check_backups()?;
     let users = with_users.then(|| postcard::to_allocvec(&state.access).expect("users have only names and numbers"));
-    Ok(Catalog::of(&state, hints, users))
+    let keyspaces_in =
+        |region| state.keyspaces.keys().filter(|id| has_copies_in(&state, **id, region)).map(|id| id.0).collect();
+    let regions = state.regions.list.iter().map(|region| (region.name.clone(), keyspaces_in(region.id))).collect();
+    Ok(Catalog { regions, ..Catalog::of(&state, hints, users) })
 }
 
 /// Decodes the users of a [`Catalog`].
@@ -65,7 +68,10 @@ pub(crate) fn pack_fault(handle: &Handle, keyspace: KeyspaceId, error: OpError) 
     let cut = cut_regions(handle, &state).into_iter().find(|region| has_copies_in(&state, keyspace, region.id));
     match cut.filter(|_| matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner)) {
         Some(Region { name, .. }) => {
-            let message = format!("region {name:?} is not reachable, and a backup needs its writes: {}", fault.message);
+            let message = format!(
+                "region {name:?} is not reachable, and a backup without `--without-region {name}` needs its writes: {}",
+                fault.message
+            );
             Fault { message, ..fault }
         }
         None => fault,

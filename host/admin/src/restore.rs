@@ -13,6 +13,8 @@ use mks_logic::model::id::{Key, KeyspaceId, NodeId};
 use mks_logic::model::record::Record;
 use mks_logic::port::DataTypes;
 use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::reach::Reach;
+use mks_logic::protocol::request::Request;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::key_outcome::Kind;
 use mks_proto::v1::{CapacityResponse, KeyOutcome, LoadResponse, NodeCapacity, NodeReport, RestoreSize, StoredRecord};
@@ -48,11 +50,13 @@ pub(crate) struct RestoreBatch {
     pub(crate) call_id: Option<u128>,
     /// Whether a key that the cluster refuses becomes an outcome. Otherwise it fails the call.
     pub(crate) lists_refusals: bool,
+    /// Unless this names a region, all must answer.
+    pub(crate) reach: Reach,
 }
 
 /// Restores the records of `load`, and returns the outcome of each.
 pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyOutcome>, Fault> {
-    let RestoreBatch { state, keyspace, records, undo, repeats_after_ms, call_id, lists_refusals } = load;
+    let RestoreBatch { state, keyspace, records, undo, repeats_after_ms, call_id, lists_refusals, reach } = load;
     let skew_ms = handle.limits.clock_offset_max_ms;
     let attempt = Attempt {
         undo,
@@ -74,7 +78,7 @@ pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyO
     let is_plan = undo.is_some_and(|undo| undo.is_dry_run);
     let restore = |(key, progress): (Key, Result<Progress, Fault>)| async move {
         let mut outcome = KeyOutcome { partition_key: key.partition_key, sort_key: key.sort_key, ..Default::default() };
-        let finished = async { finish(handle, progress?, is_plan.then_some(&mut outcome)).await }.await;
+        let finished = async { finish(handle, progress?, reach, is_plan.then_some(&mut outcome)).await }.await;
         match finished {
             Ok(restored) => {
                 outcome.set_kind(kind_of(restored));
@@ -137,6 +141,7 @@ fn begin(state: &State, types: &dyn DataTypes, key: Key, record: &Bytes, attempt
 async fn finish(
     handle: &Handle,
     mut progress: Progress,
+    reach: Reach,
     mut shown: Option<&mut KeyOutcome>,
 ) -> Result<Restored, Fault> {
     loop {
@@ -144,7 +149,7 @@ async fn finish(
             Progress::Pending(restore) => restore,
             Progress::Done(outcome) => return Ok(outcome),
         };
-        let mut request = restore.request();
+        let mut request = Request { reach, ..restore.request() };
         if request.request_id.is_none() && restore.needs_request_ids() && !request.operation.reads() {
             request.request_id = Some(request_id()?);
         }
@@ -179,10 +184,14 @@ fn excerpts(values: &[Bytes]) -> Vec<Bytes> {
 }
 
 fn request_id() -> Result<u128, Fault> {
+    Ok(uuid_v7(wall_ms(), random_id()?))
+}
+
+pub(crate) fn random_id() -> Result<u128, Fault> {
     let mut random = [0; 16];
     let drawn = rand::rngs::SysRng.try_fill_bytes(&mut random);
     drawn.map_err(|error| Fault::new(Reason::Internal, format!("the system gives no random numbers: {error}")))?;
-    Ok(uuid_v7(wall_ms(), u128::from_le_bytes(random)))
+    Ok(u128::from_le_bytes(random))
 }
 
 /// The wall time, but at most a little later than at its last check. With a clock that has jumped ahead, a restore

@@ -262,6 +262,17 @@ impl Admin for AdminService {
         self.answer(self.rebuild(request).await)
     }
 
+    async fn recover(&self, request: Request<v1::RecoverRequest>) -> Result<Response<v1::RecoverResponse>, Status> {
+        self.answer(self.recovery(request).await)
+    }
+
+    async fn new_identity(
+        &self,
+        request: Request<v1::NewIdentityRequest>,
+    ) -> Result<Response<v1::NewIdentityResponse>, Status> {
+        self.answer(self.change_identity(request).await)
+    }
+
     async fn list_regions(
         &self,
         _: Request<v1::ListRegionsRequest>,

@@ -22,7 +22,9 @@ mod server;
 pub use ui::failure::Failure;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use cluster::{compact, doctor, epoch, keygen, keyspace, moves, node, region, repair, ring, scrub, status, storage};
+use cluster::{
+    compact, doctor, epoch, keygen, keyspace, moves, node, recover, region, repair, ring, scrub, status, storage,
+};
 use data::{batch, delete, list, lock, put_get, touch, typed, watch};
 use flags::Invocation;
 use mks_client::Client;
@@ -159,6 +161,8 @@ enum Command {
     /// Show the regions; add and remove them, and give nodes their region
     #[command(subcommand)]
     Region(region::RegionCommand),
+    /// Make the surviving nodes a cluster again after most are lost for good, or give a copy its own identity
+    Recover(recover::RecoverArgs),
     /// Show which partitions move between nodes, how fast, and what they wait for
     Moves(moves::MovesArgs),
     /// Show recent configuration changes: what, when, and by whom
@@ -331,6 +335,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Ring(args) => ring::run(client, &args, output).await,
         Command::Node(command) => node::node(client, &command, output).await,
         Command::Region(command) => region::region(client, command, output).await,
+        Command::Recover(args) => recover::recover(client, &args, output).await,
         Command::Moves(args) => moves::moves(client, &args, output).await,
         Command::Epoch => epoch::epoch(client, output).await,
         Command::Repair(args) => repair::repair(client, &args, output).await,
@@ -389,6 +394,8 @@ mod tests {
             "mks node leave 3 --plan --planned-in 7",
             "mks node replace 3",
             "mks node weight 3 0",
+            "mks recover --plan --yes",
+            "mks restore latest --from d --region eu",
             "mks plugin install",
             "mks apply k",
             "mks del k --prefix=",

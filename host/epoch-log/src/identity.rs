@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 const KEY: &[u8] = b"identity";
 const BOOT_IDS_KEY: &[u8] = b"openings";
 
-/// The node and the cluster that a data directory belongs to. The fields don't change after the node has joined.
+/// The node and the cluster that a data directory belongs to. Once the node has joined, only a recovery changes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub node: NodeId,
     /// The random id of the data directory.
     pub directory: u128,
-    /// The cluster id, or zero until the node has joined a cluster.
+    /// The id of the epoch log, which is that of the cluster until its first recovery. Zero until the node has joined.
     pub cluster: u128,
     /// Whether this node bootstrapped the cluster. Only that node may initialize the Raft group.
     pub founder: bool,

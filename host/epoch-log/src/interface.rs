@@ -5,6 +5,8 @@ use futures_util::future::BoxFuture;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Applied, Entry, Refusal, State};
 use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Hlc;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -18,6 +20,31 @@ pub trait EpochLog: Send + Sync {
 
     /// This node's view of Raft, for status pages.
     fn status(&self) -> LogStatus;
+
+    /// Finds out which members answer, and begins a recovery if the request confirms the loss of the others.
+    fn recover(&self, request: RecoveryRequest) -> BoxFuture<'_, Result<Survey, Fault>>;
+}
+
+/// An operator's request for a recovery, or for its plan.
+#[derive(Clone, Debug)]
+pub struct RecoveryRequest {
+    /// The author, for the history of the configuration.
+    pub who: String,
+    /// A timestamp above all that the lost members can have issued.
+    pub clock: Hlc,
+    /// The members that the operator has given up. `None` asks only for the plan.
+    pub lost: Option<BTreeSet<NodeId>>,
+}
+
+/// What a node has found by asking all members.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The latest state that any of them has.
+    pub state: Arc<State>,
+    /// The living members of that state that do not answer.
+    pub silent: BTreeSet<NodeId>,
+    /// The first state after a recovery. `None` if a majority of the voters answers.
+    pub recovered: Option<Arc<State>>,
 }
 
 /// One node's view of the Raft group.
@@ -86,6 +113,8 @@ pub enum Fence {
     Left(NodeId),
     #[error(transparent)]
     OldCopy(OldCopy),
+    #[error("a recovery has begun a new epoch log, which the next process of this node follows")]
+    Recovered,
     /// Another process has this node's id or data directory, the cluster rejected the node, or Raft has failed.
     #[error("{0}")]
     MustStop(String),

@@ -1,8 +1,9 @@
 //! The options and errors for starting the epoch log that replicates the cluster state.
 
+use super::interface::Fence;
 use super::wire::Wire;
 use crate::marks::{Marks, OldCopy};
-use mks_logic::cluster::Addresses;
+use mks_logic::cluster::{Addresses, Refusal};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{ResolverHash, Store, StoreError};
 use std::path::PathBuf;
@@ -151,6 +152,11 @@ pub enum StartError {
         /// The peer address of the running member.
         address: String,
     },
+    /// A recovery has given up this node.
+    #[error("{}", Refusal::Removed { node: *.0 })]
+    Removed(NodeId),
+    #[error("{}", Fence::Recovered)]
+    Recovered,
     /// The leader does not let this node return with a new store.
     #[error("{0}")]
     NoRebuild(String),

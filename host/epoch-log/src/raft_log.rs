@@ -2,22 +2,23 @@
 
 use super::identity::member_file::MemberFile;
 use super::identity::{Identity, add_boot_id, random_id};
-use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
+use super::interface::{EpochLog, Fence, LogStatus, ProposeError, RecoveryRequest, Survey};
 use super::leadership::Leadership;
 use super::network::discovered::DiscoveredAddresses;
 use super::network::{LastContact, Network};
 use super::options::{Options, StartError, Timing};
 use super::propose::CONFIRM_WAIT;
-use super::seeds::{self, restore::restore};
+use super::seeds::{self, new_log, restore::restore};
 use super::serve::SERVED_MAX;
 use super::shared::SharedLog;
 use super::storage::{LogStore, Machine, VoteFile, stored_level};
 use super::tasks::fence::watch_fences;
-use super::tasks::{admission, catch_up, election, level, rebuilds, reconcile};
+use super::tasks::{admission, catch_up, election, level, rebuilds, reconcile, recovery};
 use super::wire::{Kind, ServeError};
 use crate::marks::save_history;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use mks_format::fault::Fault;
 use mks_logic::cluster::{Applied, BootIds, Entry, State};
 use mks_logic::model::id::NodeId;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
@@ -63,6 +64,7 @@ impl RaftLog {
             return Err(StartError::OldRelease { level, supported });
         }
         let identity = Identity::open(options.store.as_ref(), options.node)?;
+        let identity = new_log::install(options.store.as_ref(), identity)?;
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();
@@ -185,12 +187,16 @@ impl EpochLog for RaftLog {
             learners: membership.learner_ids().map(NodeId).collect(),
         }
     }
+
+    fn recover(&self, request: RecoveryRequest) -> BoxFuture<'_, Result<Survey, Fault>> {
+        Box::pin(recovery::recover(&self.core, request))
+    }
 }
 
 /// Asks the other nodes whether this one may start. Returns its identity, which is new if it creates a cluster.
 async fn check_start(options: &Options, mut identity: Identity, known: &State) -> Result<Identity, StartError> {
     if identity.cluster != 0 {
-        seeds::check_return(options, identity.cluster, known).await?;
+        seeds::check_return(options, &identity, known).await?;
     } else if options.bootstrap {
         seeds::check_no_cluster(options).await?;
         identity = Identity { cluster: random_id()?, founder: true, ..identity };
@@ -210,6 +216,7 @@ fn spawn_tasks(core: &Arc<SharedLog>) -> JoinSet<()> {
     tasks.spawn(election::run(Arc::clone(core)));
     tasks.spawn(election::ping_raft(Arc::clone(core)));
     tasks.spawn(catch_up::run(Arc::clone(core)));
+    tasks.spawn(recovery::follow(Arc::clone(core)));
     tasks.spawn(rebuilds::keep_member_file(Arc::clone(core)));
     tasks
 }

@@ -1,7 +1,9 @@
 //! Asks the seed nodes (`--join`) and the members whether this node may start, before it starts Raft.
 
+pub(crate) mod new_log;
 pub(crate) mod restore;
 
+use super::identity::Identity;
 use super::options::{Options, StartError};
 use super::wire::{Status, WireError, request_status};
 use mks_logic::cluster::{State, WITNESS_WAIT_MS};
@@ -68,23 +70,35 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
     }
 }
 
-/// Asks all seeds and all members of `state` whether this node may return to the cluster `ours`. Nodes that don't
+/// Asks all seeds and all members of `state` whether this node may return to its cluster. Nodes that don't
 /// respond are skipped, because all nodes may start at the same time. A witness among them refuses an old copy later.
 ///
 /// # Errors
 /// - [`StartError::OtherCluster`] for a seed. A node with another cluster's data directory would ignore `--join`.
 /// - [`StartError::StillRuns`] or [`StartError::OldCopy`] if the data directory is a copy.
-pub(super) async fn check_return(options: &Options, ours: u128, state: &State) -> Result<(), StartError> {
-    let seeds = others(options);
+/// - [`StartError::Removed`] or [`StartError::Recovered`] if the cluster was recovered meanwhile.
+pub(super) async fn check_return(options: &Options, identity: &Identity, state: &State) -> Result<(), StartError> {
+    let (seeds, ours) = (others(options), identity.cluster);
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
-    for (address, seed) in query_all(options, &Vec::from_iter(addresses)).await {
+    let answers = query_all(options, &Vec::from_iter(addresses)).await;
+    if *options.marks.removal().borrow() {
+        return Err(StartError::Removed(options.node));
+    }
+    for (address, seed) in answers {
         let SeedStatus::Answered(Status { node, cluster: theirs }) = seed else { continue };
         if theirs == ours && node == options.node {
             return Err(StartError::StillRuns { node, address });
         }
-        if theirs != 0 && theirs != ours && seeds.contains(&address) {
+        if theirs == 0 || theirs == ours || state.generation.earlier_logs.contains(&theirs) {
+            continue;
+        }
+        if let Some(first) = new_log::ask(options.wire.as_ref(), &address, identity).await {
+            new_log::order(options.store.as_ref(), &first)?;
+            return Err(StartError::Recovered);
+        }
+        if seeds.contains(&address) {
             return Err(StartError::OtherCluster { address, ours, theirs });
         }
     }

@@ -2,11 +2,13 @@
 
 use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
+use super::seeds::new_log::waits_for;
 use super::shared::{STALLED_AFTER, SharedLog};
-use super::storage::{TypeConfig, Vote};
-use super::tasks::{admission, rebuilds};
+use super::storage::{AppliedState, TypeConfig, Vote};
+use super::tasks::{admission, rebuilds, recovery};
 use super::wire::{
-    Envelope, Join, Kind, LogView, Process, Proposed, RebuildCall, Release, ServeError, Status, probe_request,
+    Envelope, Join, Kind, LogView, Process, Proposed, RebuildCall, RecoveryCall, Release, ServeError, Status,
+    probe_request,
 };
 use bytes::Bytes;
 use mks_logic::cluster::Duty;
@@ -76,12 +78,34 @@ impl SharedLog {
                     answer(&rebuilds::permit(self, node).await?)
                 }
             },
+            Kind::Recovery => {
+                let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
+                answer(&self.serve_recovery(decode("control message", &body)?).await?)
+            }
             Kind::Fetch => {
                 let latest = self.machine.latest();
                 let is_member = latest.state.members.contains_key(&self.open_envelope::<NodeId>(&body)?);
                 answer(&is_member.then(|| latest.encode()).transpose()?)
             }
         }
+    }
+
+    async fn serve_recovery(&self, call: RecoveryCall) -> Result<Option<Vec<u8>>, ServeError> {
+        let state = match call {
+            RecoveryCall::LastState(envelope) => {
+                self.check_envelope(envelope)?;
+                Some(recovery::last_state(self).await.map_err(stopped)?)
+            }
+            RecoveryCall::Begin(envelope) => {
+                let first = AppliedState::decode(&self.check_envelope(envelope)?)?;
+                recovery::begin(self, first).await.map_err(stopped)?;
+                None
+            }
+            RecoveryCall::Follow { log, node, directory } => {
+                Some(self.machine.latest()).filter(|latest| waits_for(&latest.state, log, node, directory))
+            }
+        };
+        Ok(state.map(|state| state.encode()).transpose()?)
     }
 
     /// Passes the call of a leader with `vote` to Raft. The time that the disk takes is no silence of that leader.
@@ -141,7 +165,10 @@ impl SharedLog {
     /// A member that lost its disk has forgotten its Raft vote, and could vote twice in one term. So a node rejects
     /// every message until it has joined a cluster.
     fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
-        let Envelope { cluster, to, message } = decode("control message", body)?;
+        self.check_envelope(decode("control message", body)?)
+    }
+
+    fn check_envelope<T>(&self, Envelope { cluster, to, message }: Envelope<T>) -> Result<T, ServeError> {
         let ours = *self.cluster.borrow();
         if ours == 0 || ours != cluster {
             let name = |cluster| if cluster == 0 { "no cluster".to_owned() } else { format!("cluster {cluster:032x}") };

@@ -35,7 +35,7 @@ pub(super) struct SharedLog {
     pub(super) leadership: Leadership,
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) identity: Mutex<Identity>,
-    /// This node's cluster id, as a channel that tasks can wait on. Zero until the node has joined.
+    /// [`Identity::cluster`], as a channel that tasks can wait on. Zero until the node has joined.
     pub(super) cluster: watch::Sender<u128>,
     /// A random number that identifies this run of the node.
     pub(super) boot_id: u128,
@@ -83,7 +83,7 @@ impl SharedLog {
             let first = fenced.is_none();
             if first {
                 match &fence {
-                    Fence::Left(_) => info!("{fence}"),
+                    Fence::Left(_) | Fence::Recovered => info!("{fence}"),
                     Fence::OldCopy(_) | Fence::MustStop(_) => error!("this node must stop: {fence}"),
                 }
                 *fenced = Some(fence);

@@ -64,6 +64,15 @@ impl LogCopy {
     }
 }
 
+/// The state after all entries in the log of `store` that follow `applied`, committed or not.
+pub(super) fn with_later_entries(store: &dyn Store, mut applied: AppliedState) -> Result<AppliedState, StoreError> {
+    for entry in log::entries_from(store, applied.applied.map_or(0, |last| last.index + 1))? {
+        // A refused entry changes nothing.
+        drop(applied.apply(entry));
+    }
+    Ok(applied)
+}
+
 /// Runs a store operation on the blocking pool, so that an fsync does not stall the runtime's few threads.
 pub(super) async fn blocking<T: Send + 'static>(
     store: &Arc<dyn Store>,

@@ -10,3 +10,4 @@ pub(super) mod reconcile;
 pub(super) mod level;
 pub(super) mod catch_up;
 pub(super) mod rebuilds;
+pub(super) mod recovery;

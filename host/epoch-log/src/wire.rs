@@ -81,6 +81,8 @@ pub enum Kind {
     Fetch = 7,
     /// A node that has lost its epoch log, or that the cluster refuses, asks about its rebuild.
     Rebuild = 8,
+    /// A step of a recovery.
+    Recovery = 9,
 }
 
 impl TryFrom<u32> for Kind {
@@ -88,7 +90,8 @@ impl TryFrom<u32> for Kind {
 
     fn try_from(kind: u32) -> Result<Self, ServeError> {
         let all = [Self::Append, Self::Vote, Self::Snapshot, Self::Propose, Self::Join, Self::Status, Self::Fetch];
-        all.into_iter().chain([Self::Rebuild]).find(|known| *known as u32 == kind).ok_or(ServeError::UnknownKind(kind))
+        let mut all = all.into_iter().chain([Self::Rebuild, Self::Recovery]);
+        all.find(|known| *known as u32 == kind).ok_or(ServeError::UnknownKind(kind))
     }
 }
 
@@ -110,6 +113,7 @@ pub fn try_read(kind: Kind, body: &[u8]) -> Result<(), ServeError> {
         Kind::Status => Ok(()),
         Kind::Fetch => read::<Fetch>(body),
         Kind::Rebuild => read::<RebuildCall>(body),
+        Kind::Recovery => read::<RecoveryCall>(body),
     }
 }
 
@@ -201,6 +205,17 @@ pub(super) enum RebuildCall {
     IsRequested(NodeId),
     /// The response is a [`Permit`].
     Permit(NodeId),
+}
+
+/// A call between the survivors of a lost majority. The response is an encoded state, or `None`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum RecoveryCall {
+    /// Asks for the state after all entries that the recipient has, also those that it does not know as committed.
+    LastState(Envelope<()>),
+    /// Orders the recipient to begin a new log with this encoded state.
+    Begin(Envelope<Vec<u8>>),
+    /// Asks for the state of a later log that waits for the caller, which still follows `log`.
+    Follow { log: u128, node: NodeId, directory: u128 },
 }
 
 /// Whether a node that has lost its epoch log may take part in Raft again.

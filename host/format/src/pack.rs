@@ -7,19 +7,20 @@ use mks_logic::protocol::page::Span;
 use mks_proto::v1::{BucketDigest, PackRequest, PackResponse, StoredRecord};
 
 #[must_use]
-pub fn request_message(Pack { attempt, span, want }: Pack) -> PackRequest {
+pub fn request_message(Pack { attempt, span, want, without_regions }: Pack) -> PackRequest {
     let keyspace_id = span.keyspace.0;
     let partition = span.partition.0.into();
     let digests = want == PackWant::Digests;
-    PackRequest { attempt, keyspace_id, partition, digests, start: span.start, end: span.end }
+    PackRequest { attempt, keyspace_id, partition, digests, start: span.start, end: span.end, without_regions }
 }
 
 /// Returns `None` if the number of the partition is out of range.
 #[must_use]
-pub fn request(PackRequest { attempt, keyspace_id, partition, digests, start, end }: PackRequest) -> Option<Pack> {
+pub fn request(message: PackRequest) -> Option<Pack> {
+    let PackRequest { attempt, keyspace_id, partition, digests, start, end, without_regions } = message;
     let partition = PartitionId(partition.try_into().ok()?);
     let span = Span { keyspace: KeyspaceId(keyspace_id), partition, start, end, reverse: false };
-    Some(Pack { attempt, span, want: if digests { PackWant::Digests } else { PackWant::Records } })
+    Some(Pack { attempt, span, want: if digests { PackWant::Digests } else { PackWant::Records }, without_regions })
 }
 
 #[must_use]

@@ -71,6 +71,7 @@ codes! {
     DiskCorrupt = "DISK_CORRUPT", Critical, Node;
     DataLost = "DATA_LOST", Critical, Cluster;
     Rebuilding = "REBUILDING", Act, Cluster;
+    CopiesLowered = "COPIES_LOWERED", Act, Cluster;
     RebuildWaits = "REBUILD_WAITS", Act, Node;
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;
@@ -87,6 +88,7 @@ codes! {
     TombstoneGcStuck = "TOMBSTONE_GC_STUCK", Act, Cluster;
     BackupFailed = "BACKUP_FAILED", Act, Cluster;
     BackupDamaged = "BACKUP_DAMAGED", Act, Cluster;
+    BackupOfClone = "BACKUP_OF_CLONE", Act, Cluster;
     BackupOverdue = "BACKUP_OVERDUE", Act, Cluster;
     Restoring = "RESTORING", Act, Cluster;
 }

@@ -106,7 +106,8 @@ impl BootedNode {
                     let parts = self.event_loop_parts(&handle, state, digests, unverified, inputs)?;
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
-                    tasks.spawn(schedules::run(LocalSource(handle.clone()), self.config.backup.clone()));
+                    let maker = seed(self.log.boot_id());
+                    tasks.spawn(schedules::run(LocalSource(handle.clone()), self.config.backup.clone(), maker));
                     tasks.spawn(status::keep_history(handle.clone()));
                     let _ = event_loop_started.send(true);
                     self.until_stopped(loop_task, front, event_loop_stop).await
@@ -165,7 +166,7 @@ impl BootedNode {
         let me = self.config.node.id;
         let counted = Arc::clone(&self.basics.metrics);
         let on_drop = Arc::new(move |reason| counted.gossip_dropped(reason));
-        let (gossip, datagrams) = gossip::open(gossip, &self.basics.key, me, state.cluster, on_drop)
+        let (gossip, datagrams) = gossip::open(gossip, &self.basics.key, me, state.log_id(), on_drop)
             .context("can't use the gossip socket")?;
         let digests = Arc::new(digests);
         let _ = handle.lifecycle.digests.set(Arc::clone(&digests) as _);

@@ -11,16 +11,17 @@ use tokio::sync::watch;
 #[error("{0}")]
 pub struct Expelled(pub(super) String);
 
-/// The store has the order to be rebuilt, which the next process carries out.
+/// The store has the order for a rebuild or a recovery, which the next process carries out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the next start of this node rebuilds its store")]
+#[error("the next start of this node goes on with its rebuild or its recovery")]
 pub struct Restart;
 
 pub(super) fn start_error(error: StartError) -> anyhow::Error {
     match error {
-        StartError::OldCopy(_) | StartError::StillRuns { .. } | StartError::NoRebuild(_) => {
+        StartError::OldCopy(_) | StartError::StillRuns { .. } | StartError::NoRebuild(_) | StartError::Removed(_) => {
             Expelled(error.to_string()).into()
         }
+        StartError::Recovered => Restart.into(),
         error => error.into(),
     }
 }
@@ -33,6 +34,7 @@ pub(super) fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) 
     };
     match fence.and_then(|fence| fence.clone()) {
         Some(Fence::Left(_)) => None,
+        Some(Fence::Recovered) => Some(Restart.into()),
         Some(Fence::OldCopy(old_copy)) => Some(Expelled(old_copy.to_string()).into()),
         Some(Fence::MustStop(reason)) if is_final(&reason) => Some(Expelled(reason).into()),
         Some(fence) => Some(fence.into()),

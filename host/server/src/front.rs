@@ -16,7 +16,8 @@ use mks::service::call::{Call, OperatorCall};
 use mks::service::handle::{Handle, Site};
 use mks::service::pace::StreamLimits;
 use mks::service::view::NodeView;
-use mks_epoch_log::{EpochLog, LogStatus, ProposeError};
+use mks_epoch_log::{EpochLog, LogStatus, ProposeError, RecoveryRequest, Survey};
+use mks_format::fault::{Fault, Reason};
 use mks_format::keys::ClusterKeys;
 use mks_format::token::Tokens;
 use mks_logic::cluster::{Applied, Entry, State};
@@ -49,6 +50,13 @@ impl EpochLog for LateLog {
 
     fn status(&self) -> LogStatus {
         self.0.get().map(|log| log.status()).unwrap_or_default()
+    }
+
+    fn recover(&self, request: RecoveryRequest) -> BoxFuture<'_, Result<Survey, Fault>> {
+        match self.0.get() {
+            Some(log) => log.recover(request),
+            None => ready(Err(Fault::new(Reason::Busy, "this node is still starting; try again"))).boxed(),
+        }
     }
 }
 

@@ -72,7 +72,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Any error that keeps the node from starting or makes it stop, with a message for the operator. [`Expelled`] if a
-/// restart can't help, and [`Restart`] if a new process must rebuild the store.
+/// restart can't help, and [`Restart`] if a new process must take over.
 pub fn run(config: Config, builtins: Builtins, reload: Reload) -> anyhow::Result<()> {
     // The compiler generates the code of a future in the crate that polls it. With the runtime here, a change of the
     // command line does not compile the node again.

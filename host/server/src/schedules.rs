@@ -32,12 +32,13 @@ struct Pause {
 struct Scheduler {
     source: LocalSource,
     settings: Backup,
+    maker: u64,
     pauses: BTreeMap<String, Pause>,
 }
 
-/// Runs the schedules, one backup at a time. Never returns.
-pub(super) async fn run(source: LocalSource, settings: Backup) {
-    let mut scheduler = Scheduler { source, settings, pauses: BTreeMap::new() };
+/// Runs the schedules, one backup at a time. Never returns. `maker` is the random mark of this process in their ids.
+pub(super) async fn run(source: LocalSource, settings: Backup, maker: u64) {
+    let mut scheduler = Scheduler { source, settings, maker, pauses: BTreeMap::new() };
     loop {
         sleep(POLL).await;
         let state = scheduler.state();
@@ -52,10 +53,11 @@ fn settings_of(state: &State, target: &str) -> Option<(Timing, ScheduleOptions)>
     Some((state.backups.schedules.get(target)?.timing, options.unwrap_or_default()))
 }
 
-/// Whether the schedule has a failure or damage, which a turn may find to be gone.
+/// Whether the schedule has a failure, damage or a clone, which a turn may find to be gone.
 fn has_warning(state: &State, target: &str) -> bool {
     state.backups.schedules.get(target).is_some_and(|schedule| schedule.failure.is_some())
         || state.backup_details.schedules.get(target).is_some_and(|details| details.damage.is_some())
+        || state.backup_makers.clones.contains_key(target)
 }
 
 impl Scheduler {
@@ -91,7 +93,7 @@ impl Scheduler {
         };
         let turn = ScheduleTurn::new(&self.source, &self.settings, state, target);
         let outcome = tokio::select! {
-            outcome = turn.run() => outcome,
+            outcome = turn.run(self.maker) => outcome,
             () = is_called_off => return,
         };
         if let Err(error) = &outcome {

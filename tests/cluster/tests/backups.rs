@@ -38,27 +38,27 @@ async fn backed_up(count: u32) -> (Shell, Cluster) {
 }
 
 /// An operator's shell, in a directory that outlives clusters. `$REPO` has the options of the repository `repo`.
-struct Shell {
+pub(crate) struct Shell {
     home: TempDir,
-    addresses: String,
+    pub(crate) addresses: String,
 }
 
 /// A command in the background. Dropping it kills the process.
-struct Running(Child);
+pub(crate) struct Running(Child);
 
 impl Shell {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let shell = Self { home: TempDir::with_prefix("mks-test-").unwrap(), addresses: String::new() };
         shell.succeeds("mks keygen backup.key");
         shell
     }
 
     /// Sends all further commands to this cluster.
-    fn connect(&mut self, cluster: &Cluster) {
+    pub(crate) fn connect(&mut self, cluster: &Cluster) {
         self.addresses = cluster.addresses();
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.home.path().join(name)
     }
 
@@ -72,14 +72,14 @@ impl Shell {
         )
     }
 
-    fn run(&self, commands: &str) -> Output {
+    pub(crate) fn run(&self, commands: &str) -> Output {
         // A restore waits until each node has compiled the plugins, which is slow on a busy machine.
         run_slow("bash", &["-c", &self.script(commands)])
     }
 
     /// Returns what the commands have printed on stdout.
     #[track_caller]
-    fn succeeds(&self, commands: &str) -> String {
+    pub(crate) fn succeeds(&self, commands: &str) -> String {
         let output = self.run(commands);
         assert_eq!(output.status, 0, "$ {commands}\n{}{}", output.text(), output.stderr);
         output.text().trim().to_owned()
@@ -87,13 +87,13 @@ impl Shell {
 
     /// Runs `mks --json ARGUMENTS`, and parses its output.
     #[track_caller]
-    fn json(&self, arguments: &str) -> Value {
+    pub(crate) fn json(&self, arguments: &str) -> Value {
         serde_json::from_str(&self.succeeds(&format!("mks --json {arguments}"))).unwrap()
     }
 
     /// Asserts that a command exits with `status`, and prints one line that has all of `parts`.
     #[track_caller]
-    fn fails(&self, command: &str, status: i32, parts: &[&str]) {
+    pub(crate) fn fails(&self, command: &str, status: i32, parts: &[&str]) {
         let output = self.run(command);
         let printed = output.text() + &output.stderr;
         let is_as_expected = printed.lines().count() == 1 && parts.iter().all(|part| printed.contains(part));
@@ -122,14 +122,14 @@ impl Shell {
     }
 
     /// Starts `mks ARGUMENTS`, and returns at once.
-    fn start(&self, arguments: &str) -> Running {
+    pub(crate) fn start(&self, arguments: &str) -> Running {
         let mut command = Command::new("bash");
         command.args(["-c", &self.script(&format!("exec \"$MKS\" {arguments}"))]).env_clear();
         Running(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     }
 
     /// Writes the keys `k1` to `kCOUNT`. Each value begins with `label`, and has about 100 bytes.
-    fn fill(&self, keyspace: &str, count: u32, label: &str) {
+    pub(crate) fn fill(&self, keyspace: &str, count: u32, label: &str) {
         let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{label} {number:0100}\"}}\n");
         std::fs::write(self.path("keys.jsonl"), (1..=count).map(line).collect::<String>()).unwrap();
         self.succeeds(&format!("mks import keys.jsonl --keyspace {keyspace}"));
@@ -137,7 +137,7 @@ impl Shell {
 
     /// The sorted lines of `mks export ARGUMENTS`.
     #[track_caller]
-    fn export(&self, arguments: &str) -> Vec<String> {
+    pub(crate) fn export(&self, arguments: &str) -> Vec<String> {
         let mut lines: Vec<String> =
             self.succeeds(&format!("mks export {arguments}")).lines().map(Into::into).collect();
         lines.sort();
@@ -145,7 +145,7 @@ impl Shell {
     }
 
     /// The names in one list of `mks backup list`: `backups` or `unfinished`. Empty if there is no repository yet.
-    fn listed(&self, list: &str) -> Vec<String> {
+    pub(crate) fn listed(&self, list: &str) -> Vec<String> {
         let listing: Value =
             serde_json::from_slice(&self.run("mks backup list $REPO --json").stdout).unwrap_or_default();
         let names = listing[list].as_array().into_iter().flatten();
@@ -166,9 +166,13 @@ impl Running {
         self.0.try_wait().unwrap().is_some()
     }
 
-    async fn assert_succeeds(mut self, cluster: &Cluster) {
+    pub(crate) async fn succeeds(mut self, cluster: &Cluster) -> bool {
         cluster.eventually("the command ends", async |_| self.has_ended()).await;
-        assert!(self.0.wait().unwrap().success(), "the command failed");
+        self.0.wait().unwrap().success()
+    }
+
+    async fn assert_succeeds(self, cluster: &Cluster) {
+        assert!(self.succeeds(cluster).await, "the command failed");
     }
 }
 

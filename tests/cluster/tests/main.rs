@@ -82,6 +82,7 @@ mod space;
 mod stalls;
 mod storage_shadow;
 mod tutorial;
+mod disasters;
 mod upgrades;
 mod uploaded_types;
 mod watches;

@@ -10,6 +10,11 @@ use std::path::Path;
 /// The commands of a page of `docs/`, each with the output that the page shows.
 pub(crate) fn examples(page: &str) -> Vec<(String, String)> {
     let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap();
+    examples_in(&page)
+}
+
+/// The commands in a part of a page, each with its output.
+pub(crate) fn examples_in(page: &str) -> Vec<(String, String)> {
     let mut examples: Vec<(String, String)> = Vec::new();
     let mut is_console = false;
     for line in page.lines() {

@@ -116,6 +116,8 @@ faults! {
     Erase, "erase";
     /// A store loses some records, or everything, or goes back in time. Its node rebuilds it.
     Damage, "damage";
+    /// Half of the machines or more are destroyed, and an operator recovers the cluster from the others.
+    MajorityLost, "majority-lost";
 }
 
 /// A way in which a node is slow, and not dead.
@@ -151,7 +153,7 @@ pub struct IllNode {
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 21] = [
+    pub(crate) const LATER: [Self; 22] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -173,6 +175,7 @@ impl Fault {
         Self::RegionLost,
         Self::Erase,
         Self::Damage,
+        Self::MajorityLost,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

@@ -333,4 +333,8 @@ mutations! {
     SalvageUnsifted, "salvage-unsifted";
     /// Injected bug: a starting process gives up on a witness behind a long link.
     SlowWitnessSkipped, "slow-witness-skipped";
+    /// Injected bug: after a recovery, owners count in quorums before they have merged their copies.
+    SurvivorsUnmerged, "survivors-unmerged";
+    /// Injected bug: a recovery continues with the next epoch that the survivors know.
+    EpochsReused, "epochs-reused";
 }

@@ -11,6 +11,7 @@ mod inspectors;
 mod regions;
 mod erasure;
 mod damage;
+mod recovery;
 mod directed;
 
 pub use directed::{Scenario, Script};
@@ -172,8 +173,8 @@ impl Plan {
     /// Whether partitions move in this run, because the members or the replication factor change.
     #[must_use]
     pub fn moves(&self) -> bool {
-        [Fault::Members, Fault::Copies, Fault::Regions, Fault::RegionLost].iter().any(|fault| self.faults.has(*fault))
-            || matches!(self.script, Some(Script::MoveInCutRegion))
+        let moving = [Fault::Members, Fault::Copies, Fault::Regions, Fault::RegionLost, Fault::MajorityLost];
+        moving.iter().any(|fault| self.faults.has(*fault)) || matches!(self.script, Some(Script::MoveInCutRegion))
     }
 
     /// Returns this run's parameters with fewer nodes, requests or faults.

@@ -19,7 +19,7 @@ use mks_logic::cluster::{Loss, MemberState, State};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId, RegionId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The phase of a run.
@@ -57,6 +57,8 @@ pub struct SimState {
     pub watchers_behind: usize,
     /// Whether a member has been declared dead in this run. The data on that member's disk counts as lost.
     pub node_lost: bool,
+    /// The machines that had followed the epoch log when its majority was lost.
+    pub unusable: BTreeSet<NodeId>,
     /// Whether two machines have rebuilt their stores at the same time.
     pub has_damaged_two: bool,
     /// The latest loss that the cluster has recorded for each keyspace.
@@ -109,6 +111,12 @@ impl SimState {
             }
         }
         Ok(())
+    }
+
+    /// Whether a machine may still join the cluster.
+    pub(crate) fn is_unused(&self, node: NodeId) -> bool {
+        let state = &self.log.state;
+        !state.members.contains_key(&node) && !state.removed.contains_key(&node) && !self.unusable.contains(&node)
     }
 
     /// The illness that `node` has now.

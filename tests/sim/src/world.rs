@@ -4,6 +4,7 @@ mod event;
 mod network;
 mod epoch_log;
 mod processes;
+mod recovery;
 mod jobs;
 mod tombstone_gc;
 mod faults;

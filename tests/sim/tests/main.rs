@@ -30,6 +30,8 @@ const INSPECTORS_DIVISOR: u64 = 5;
 const ERASURE_DIVISOR: u64 = 5;
 /// The number of runs with damaged stores is that of the other runs, divided by this number.
 const DAMAGE_DIVISOR: u64 = 8;
+/// The number of runs that lose their majority is that of the other runs, divided by this number.
+const RECOVERY_DIVISOR: u64 = 16;
 /// Runs with regions have twice as many nodes, and take four times as long.
 const REGIONS_DIVISOR: u64 = 10;
 const REGION_CUTS_DIVISOR: u64 = 50;
@@ -130,6 +132,11 @@ fn fixed_seeds_with_damaged_stores_hold() {
 }
 
 #[test]
+fn fixed_seeds_that_lose_the_majority_hold() {
+    all_hold(Plan::recovered, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / RECOVERY_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_validators_and_filters_hold() {
     let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
     let total = all_hold(Plan::inspected, 0, seeds);
@@ -203,6 +210,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
     all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);
     all_hold(Plan::damaged, from, count / DAMAGE_DIVISOR);
+    all_hold(Plan::recovered, from, count / RECOVERY_DIVISOR);
     all_hold(Plan::regional, from, count / REGIONS_DIVISOR);
     all_hold(Plan::cut_regions, from, count / REGION_CUTS_DIVISOR);
 }

@@ -8,6 +8,7 @@ use crate::restore;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use mks::net::Unread;
 use mks::security::Caller;
+use mks::service::convert::Checker;
 use mks::service::status;
 use mks_format::fault::Fault;
 use mks_format::pack;
@@ -23,6 +24,7 @@ use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::OperationKind;
+use mks_logic::protocol::reach::Reach;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::backup_server::Backup;
 use mks_proto::v1::{self, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
@@ -163,6 +165,7 @@ impl AdminService {
             repeats_after_ms,
             call_id: None,
             lists_refusals,
+            reach: Reach::All,
         };
         let counts = restore::count_outcomes(restore::load(&self.handle, load).await?);
         if let Some(done) = done {
@@ -172,7 +175,8 @@ impl AdminService {
     }
 
     async fn undo(&self, request: v1::RestoreKeysRequest) -> Result<v1::RestoreKeysResponse, Fault> {
-        let v1::RestoreKeysRequest { keyspace: name, records, only_missing, plan, repeats_after_ms, call_id } = request;
+        let v1::RestoreKeysRequest { keyspace: name, records, only_missing, plan, repeats_after_ms, call_id, region } =
+            request;
         let call_id = (!call_id.is_empty()).then(|| restore_id(&call_id)).transpose()?;
         let state = self.committed_state();
         let (keyspace, _) = state.keyspace(&name).ok_or_else(|| Refusal::KeyspaceUnknown(name.clone()))?;
@@ -185,8 +189,17 @@ impl AdminService {
             ));
         }
         let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
-        let load =
-            restore::RestoreBatch { state, keyspace, records, undo, repeats_after_ms, call_id, lists_refusals: true };
+        let reach = Checker::new(&self.handle.limits, &state, &self.handle.tokens, None).reach(&region)?;
+        let load = restore::RestoreBatch {
+            state,
+            keyspace,
+            records,
+            undo,
+            repeats_after_ms,
+            call_id,
+            lists_refusals: true,
+            reach,
+        };
         // The keys are finished even if the caller leaves. Otherwise one could keep only some of its siblings.
         let handle = self.handle.clone();
         let loaded = tokio::spawn(async move { restore::load(&handle, load).await }).await;

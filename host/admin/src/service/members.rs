@@ -3,6 +3,7 @@
 mod outages;
 mod regions;
 pub(super) mod rebuilds;
+mod recovery;
 
 use super::rights::signer_and_message;
 use super::{AdminService, ring};

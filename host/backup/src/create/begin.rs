@@ -139,7 +139,7 @@ pub(crate) fn new_attempt(options: &CreateOptions, catalog: &Catalog, listing: &
     keyspaces.sort();
     keyspaces.dedup();
     Attempt {
-        id: random_id(),
+        id: options.id.unwrap_or_else(random_id),
         sequence: listing.backups.last().map_or(1, |latest| latest.sequence.saturating_add(1)),
         cluster: catalog.cluster,
         began_ms,

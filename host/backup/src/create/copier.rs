@@ -63,6 +63,7 @@ pub(crate) struct PartitionCopier<'a, S> {
     sizes: ObjectSizes,
     /// Makes each owner compare a partition with the others again before it answers.
     attempt: u64,
+    without_regions: Vec<String>,
     /// Zero means no limit.
     bytes_per_second: u64,
     read_limit: Mutex<TokenBucket>,
@@ -95,6 +96,7 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
             source,
             sizes,
             attempt: random_id() as u64,
+            without_regions: options.without_regions.clone(),
             bytes_per_second: options.bytes_per_second,
             read_limit: Mutex::new(TokenBucket::new(Duration::ZERO)),
             began: Instant::now(),
@@ -152,7 +154,8 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
     }
 
     async fn pack(&self, what: &str, pack: &Pack) -> Result<Option<Packed>> {
-        self.ask(what, || self.source.pack(pack.clone())).await
+        self.ask(what, || self.source.pack(Pack { without_regions: self.without_regions.clone(), ..pack.clone() }))
+            .await
     }
 
     /// Stores one keyspace in one partition. Reuses or patches the runs of `known`. Returns the slice, and whether any

@@ -68,7 +68,31 @@ impl ManifestDraft {
             plugin_bytes_sent: 0,
             remarks: Vec::new(),
         };
+        draft.leave_out_regions(&options.without_regions)?;
         draft.refresh_catalog(&catalog).map(|()| draft)
+    }
+
+    /// Lists the keyspaces with copies in these regions as lacking, and leaves out those that have no others.
+    fn leave_out_regions(&mut self, names: &[String]) -> Result<()> {
+        if let Some(name) = names.iter().find(|name| !self.catalog.regions.contains_key(*name)) {
+            let problem = format!("the cluster names no region \"{}\" for a backup to leave out", shown(name));
+            return Err(Error::invalid(problem, "`mks region list` shows the names"));
+        }
+        for Definition { id, name: keyspace, .. } in self.catalog.keyspaces.clone() {
+            let holding =
+                self.catalog.regions.iter().filter(|(_, ids)| ids.contains(&id)).map(|(name, _)| name.clone());
+            let (away, asked): (Vec<_>, Vec<_>) = holding.partition(|name| names.contains(name));
+            let reason = match (away.join(" and "), asked.is_empty()) {
+                (away, _) if away.is_empty() => continue,
+                (away, false) => format!("only the writes that region {away} has not passed on"),
+                (away, true) => {
+                    self.remove(id);
+                    format!("it is only in region {away}")
+                }
+            };
+            self.lacking.push(Lacking { keyspace, reason });
+        }
+        Ok(())
     }
 
     /// Takes over the changes of the cluster's configuration. Records may depend on a plugin that came meanwhile.

@@ -59,6 +59,10 @@ pub struct CreateOptions {
     pub keyspaces: Vec<String>,
     /// The names of the keyspaces to leave out.
     pub except: Vec<String>,
+    /// The names of the regions that are not asked. The backup says that it lacks their latest writes.
+    pub without_regions: Vec<String>,
+    /// The id of the backup, if it is not to be random.
+    pub id: Option<u128>,
     /// How fast to read records from the cluster. Zero: no limit.
     pub bytes_per_second: u64,
     /// How long to repeat a request while the cluster or the store is unavailable. The default is 10 minutes.
@@ -74,6 +78,8 @@ impl Default for CreateOptions {
             name: None,
             keyspaces: Vec::new(),
             except: Vec::new(),
+            without_regions: Vec::new(),
+            id: None,
             bytes_per_second: 0,
             patience: Duration::from_secs(600),
             schedule: None,

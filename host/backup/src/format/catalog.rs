@@ -152,6 +152,9 @@ pub struct Catalog {
     pub level: u32,
     #[serde(default)]
     pub validators: Validators,
+    /// For each region, the ids of the keyspaces that have copies there.
+    #[serde(default)]
+    pub regions: BTreeMap<String, BTreeSet<u32>>,
 }
 
 impl Catalog {
@@ -173,6 +176,7 @@ impl Catalog {
             users,
             level: state.level,
             validators: state.validators.iter().map(|(id, validator)| (id.0, validator.0)).collect(),
+            regions: BTreeMap::new(),
         }
     }
 

@@ -244,7 +244,7 @@ pub struct StoredPlugin {
     pub object: Object,
 }
 
-/// A keyspace that a backup should have, but could not read.
+/// A keyspace that a backup should have, but could not read. If the backup has it, the latest writes may be missing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lacking {
     pub keyspace: String,

@@ -38,6 +38,9 @@ pub(crate) struct CreateArgs {
     /// Leave this keyspace out; may be repeated
     #[arg(long, value_name = "NAME", conflicts_with = "keyspace")]
     except: Vec<String>,
+    /// Do not wait for this region, and lack the writes that only it has; may be repeated
+    #[arg(long, value_name = "NAME")]
+    without_region: Vec<String>,
     /// Bytes to read from the cluster each second: 32MiB [default: no limit]
     #[arg(long, value_parser = units::rate, value_name = "SIZE")]
     rate: Option<u64>,
@@ -156,7 +159,7 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
         return Ok(());
     }
     let lacking = lacking.iter().map(ToString::to_string).collect::<Vec<_>>().join(", and ");
-    let remedy = "Its other keyspaces can be restored. Remove the cause, and create another backup";
+    let remedy = "The rest can be restored. Remove the cause, and create another backup";
     Err(Failure::Incomplete(format!("backup {} lacks {lacking}. {remedy}", manifest.name)))
 }
 
@@ -180,6 +183,8 @@ async fn run(
         name: args.name.clone(),
         keyspaces: args.keyspace.clone(),
         except: args.except.clone(),
+        without_regions: args.without_region.clone(),
+        id: None,
         bytes_per_second: args.rate.unwrap_or(0),
         patience: args.wait,
         schedule: None,

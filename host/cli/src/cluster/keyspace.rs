@@ -1,9 +1,10 @@
 //! `keyspace`: create, list, show and alter keyspaces.
 
+mod drop;
 mod kind;
 mod plugins;
 
-use super::keyspace_drop::{DropArgs, drop_keyspace, find};
+use self::drop::{DropArgs, drop_keyspace, find};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use super::outages::{confirm_outages, outages_text};

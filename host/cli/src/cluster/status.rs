@@ -1,7 +1,9 @@
 //! `mks status`: shows the state of one node, and its view of the cluster.
 
+mod shadow_engine;
+
 use super::node::{member_state, member_table, role, with_region};
-use super::{scrub, shadow_engine};
+use super::scrub;
 use crate::backup;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;

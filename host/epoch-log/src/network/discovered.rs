@@ -35,7 +35,7 @@ impl DiscoveredAddresses {
     /// Remembers the address that a joining node advertises, if that node is already a member.
     pub(crate) fn record_join(&self, state: &State, join: &Join) {
         let is_member = |join: &Join| state.members.get(&join.node).is_some_and(|m| m.directory == join.directory);
-        if join.cluster == state.cluster && is_member(join) {
+        if join.cluster == state.log_id() && is_member(join) {
             self.record(state, join.node, &join.addresses.peer);
         }
     }

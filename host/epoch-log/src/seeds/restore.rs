@@ -40,7 +40,7 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
     addresses.remove(&options.addresses.peer);
     let known =
         known.zip(options.directory.as_deref()).map(|((_, applied), directory)| LogCopy::of(applied, directory));
-    let cluster = known.as_ref().map(|known| known.applied.state.cluster);
+    let cluster = known.as_ref().map(|known| known.applied.state.log_id());
     let alone = known.and_then(|known| without_leader(node, known, own_vote));
     let (copy, acknowledged) = match alone {
         None if addresses.is_empty() => return Err(StartError::NoCluster),
@@ -53,7 +53,7 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
     copy.restore(options.store.as_ref(), Vote { committed: false, ..vote })?;
     let applied = copy.applied;
     let directory = applied.state.members.get(&node).map_or(0, |member| member.directory);
-    Identity { node, directory, cluster: applied.state.cluster, founder: false }.save(options.store.as_ref())?;
+    Identity { node, directory, cluster: applied.state.log_id(), founder: false }.save(options.store.as_ref())?;
     Ok(last_log)
 }
 
@@ -103,7 +103,7 @@ async fn ask_leader(
         let why = match answer {
             Ok(Permit::Given { state, acknowledged }) => {
                 let applied = AppliedState::decode(&state).map_err(|error| StartError::Raft(error.to_string()))?;
-                return match (cluster, applied.state.cluster) {
+                return match (cluster, applied.state.log_id()) {
                     (Some(ours), theirs) if ours != theirs => Err(StartError::OtherCluster { address, ours, theirs }),
                     _ => Ok((LogCopy { applied, entries: Vec::new() }, acknowledged)),
                 };

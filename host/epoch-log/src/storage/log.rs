@@ -144,7 +144,7 @@ pub(super) fn replacement(
     Ok(changes)
 }
 
-fn entries_from(store: &dyn Store, index: u64) -> Result<Vec<RaftEntry>, StoreError> {
+pub(super) fn entries_from(store: &dyn Store, index: u64) -> Result<Vec<RaftEntry>, StoreError> {
     let mut entries = Vec::new();
     scan(store, index, u64::MAX, |entry, _| {
         entries.push(entry);

@@ -51,6 +51,19 @@ impl AppliedState {
         Ok(Self { applied, membership, state: Arc::new(state) })
     }
 
+    /// Applies the next entry of Raft's log.
+    pub(super) fn apply(&mut self, entry: RaftEntry) -> Result<Applied, Refusal> {
+        self.applied = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => Ok(Applied::Done),
+            EntryPayload::Normal(entry) => Arc::make_mut(&mut self.state).apply(&entry),
+            EntryPayload::Membership(membership) => {
+                self.membership = Membership::new(Some(entry.log_id), membership);
+                Ok(Applied::Done)
+            }
+        }
+    }
+
     fn read(store: &dyn Store, key: &[u8]) -> Result<Option<Self>, StoreError> {
         Ok(store.get(Table::Log, key)?.map(|bytes| Self::decode(&bytes)).transpose()?)
     }
@@ -147,18 +160,7 @@ impl Machine {
     fn step(&self, entries: Vec<RaftEntry>) -> Result<Vec<Result<Applied, Refusal>>, StoreError> {
         let mut image = self.image();
         let revision = image.state.access.revision;
-        let mut answers = Vec::with_capacity(entries.len());
-        for entry in entries {
-            image.applied = Some(entry.log_id);
-            answers.push(match entry.payload {
-                EntryPayload::Blank => Ok(Applied::Done),
-                EntryPayload::Normal(entry) => Arc::make_mut(&mut image.state).apply(&entry),
-                EntryPayload::Membership(membership) => {
-                    image.membership = Membership::new(Some(entry.log_id), membership);
-                    Ok(Applied::Done)
-                }
-            });
-        }
+        let answers = entries.into_iter().map(|entry| image.apply(entry)).collect();
         // Use fsync if users or rights have changed, so that a power cut can't bring back a revoked right.
         let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
         self.put(image, None, durability)?;

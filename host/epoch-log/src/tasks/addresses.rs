@@ -54,8 +54,10 @@ pub(super) async fn discover(core: &SharedLog, reported: &mut BTreeSet<String>) 
     let mut deadline = Instant::now() + ANSWER_WAIT;
     while let Ok(Some((position, address, answer))) = timeout_at(deadline, answers.next()).await {
         match answer {
+            // The log from before a recovery has no say, even if its majority is back.
+            Ok((status, _)) if state.generation.earlier_logs.contains(&status.cluster) => {}
             Ok((status, process)) => {
-                if status.cluster == state.cluster && status.cluster != 0 {
+                if status.cluster == state.log_id() && status.cluster != 0 {
                     core.discovered.record(&state, status.node, &address);
                 }
                 reported.extend(process.others);

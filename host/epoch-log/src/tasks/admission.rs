@@ -6,6 +6,7 @@ use super::fence::old_release;
 use crate::identity::confirm_boot_id;
 use crate::interface::Fence;
 use crate::propose::WriteError;
+use crate::seeds::new_log::waits_for;
 use crate::shared::{SharedLog, wait_for_change};
 use crate::storage::blocking;
 use crate::wire::{Join, Joined, Kind, Refused, Release, WireError};
@@ -162,12 +163,20 @@ async fn accept(core: &Arc<SharedLog>, joined: Joined) -> Result<(), JoinError> 
 /// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
 pub(crate) async fn receive(core: &Arc<SharedLog>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
+    let state = core.state.borrow().clone();
+    if state.generation.earlier_logs.contains(&join.cluster) {
+        return match waits_for(&state, join.cluster, join.node, join.directory) {
+            true => Joined::Later(format!("{me} follows the epoch log of a recovery")),
+            false if state.has_living(join.node) => Joined::Refused(Refusal::RolledBack { node: join.node }.into()),
+            false => Joined::Refused(Refusal::Removed { node: join.node }.into()),
+        };
+    }
     if original_runs(core, &join).await {
         return Joined::Refused(Refusal::RolledBack { node: join.node }.into());
     }
     // Record the joining node's address first, as it may be new. The leader may need that node's vote to admit it, and
     // a follower's last known leader may be that node.
-    core.discovered.record_join(&core.state.borrow(), &join);
+    core.discovered.record_join(&state, &join);
     if core.is_leader() {
         return admit(core, &join, release).await;
     }
@@ -190,7 +199,7 @@ async fn admit(core: &Arc<SharedLog>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());
     };
-    let ours = core.state.borrow().cluster;
+    let ours = core.state.borrow().log_id();
     if ours == 0 {
         return Joined::Later("the cluster is being created".to_owned());
     }

@@ -49,7 +49,7 @@ fn is_due(core: &SharedLog) -> bool {
     (misses_heartbeat || core.leader().is_none()) && !core.is_stalled() && core.state.borrow().level >= CATCH_UP_LEVEL
 }
 
-fn members_after(core: &SharedLog, last: NodeId) -> Vec<NodeId> {
+pub(super) fn members_after(core: &SharedLog, last: NodeId) -> Vec<NodeId> {
     let state = core.state.borrow();
     let others = state.members.keys().copied().filter(|node| *node != core.options.node && state.has_living(*node));
     let (earlier, later): (Vec<_>, Vec<_>) = others.partition(|node| *node <= last);

@@ -74,7 +74,7 @@ async fn query_releases(core: &SharedLog, state: &State) -> BTreeMap<NodeId, Rel
         }
         let address = core.discovered.address(state, node)?;
         let (status, process) = request_status(core.options.wire.as_ref(), &address, ANSWER_WAIT).await.ok()?;
-        (status.node == node && status.cluster == state.cluster).then_some((node, process.release))
+        (status.node == node && status.cluster == state.log_id()).then_some((node, process.release))
     };
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }

@@ -320,7 +320,7 @@ impl KeyRestore {
         }
     }
 
-    /// Chooses the dots for a key that has the versions `present`. Returns whether they continue an interrupted restore.
+    /// Chooses the dots for a key that has the versions `present`. Returns whether an interrupted restore began them.
     fn adapt_dots(&mut self, present: &[Version]) -> bool {
         let (Some(dots), Some(context)) = (&mut self.dots, &mut self.context) else { return false };
         let numbers: Vec<u64> = self.writes.all.iter().map(|write| write.number).collect();

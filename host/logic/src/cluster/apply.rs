@@ -19,6 +19,7 @@ impl State {
         let applied = self.dispatch(signed.entry, signed.at_ms)?;
         self.advance_regions();
         self.trim_rebuilds();
+        self.advance_generation();
         self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
@@ -108,6 +109,8 @@ impl State {
             Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
             Entry::Rebuild { change } => self.change_rebuilds(change),
             Entry::AcceptLoss { keyspace, seen } => self.accept_loss(keyspace, *seen),
+            Entry::Recover { recovery } => self.recover(recovery),
+            Entry::NewIdentity { original, cluster } => self.change_identity(*original, *cluster),
             Entry::FilterUsed { plugin } => self.record_filter_use(*plugin),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),

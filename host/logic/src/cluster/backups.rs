@@ -1,9 +1,12 @@
 //! What the cluster agrees on about backups: schedules, the latest results, and the keyspaces that are being restored.
 
 pub(super) mod details;
+pub(super) mod makers;
 
 use super::names::check_name;
-use super::{Applied, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State};
+use super::{
+    Applied, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State,
+};
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -133,6 +136,11 @@ pub enum BackupChange {
     OpenEarly { keyspaces: BTreeMap<KeyspaceId, u128> },
     /// [`Self::EndRestore`] of a restore that has opened the keyspaces `opened_early` before. It forgets them.
     EndRestoreWith { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool, opened_early: BTreeSet<KeyspaceId> },
+    /// The process with this random mark begins a scheduled backup. This and all following changes need
+    /// [`BACKUP_MAKERS_LEVEL`].
+    Begin { maker: u64 },
+    /// The repository of a schedule has these `backups` of a clone, or none.
+    FoundClone { schedule: String, backups: Option<String> },
 }
 
 impl Timing {
@@ -176,7 +184,7 @@ impl BackupChange {
             }
             Self::OpenEarly { .. } => Some("an incomplete restore opened its whole keyspaces".to_string()),
             Self::Completed { .. } | Self::Failed { .. } | Self::Restored { .. } => None,
-            Self::Saved { .. } | Self::Checked { .. } => None,
+            Self::Saved { .. } | Self::Checked { .. } | Self::Begin { .. } | Self::FoundClone { .. } => None,
         }
     }
 
@@ -189,6 +197,7 @@ impl BackupChange {
             }
             Self::SetScheduleWith { .. } | Self::Saved { .. } | Self::Checked { .. } => BACKUP_DETAILS_LEVEL,
             Self::OpenEarly { .. } | Self::EndRestoreWith { .. } => BACKUP_DETAILS_LEVEL,
+            Self::Begin { .. } | Self::FoundClone { .. } => BACKUP_MAKERS_LEVEL,
         }
     }
 }
@@ -227,6 +236,7 @@ impl State {
             BackupChange::RemoveSchedule { target } => {
                 self.backups.schedules.remove(target).ok_or_else(|| no_schedule(target))?;
                 self.backup_details.schedules.remove(target);
+                self.backup_makers.clones.remove(target);
             }
             BackupChange::Completed { schedule, backup } => {
                 check_name("backup", &backup.name)?;
@@ -247,6 +257,12 @@ impl State {
                 let details = self.details_of(schedule)?;
                 details.check_cursor = *cursor;
                 details.damage = damage.as_deref().map(shortened);
+            }
+            BackupChange::Begin { maker } => self.backup_makers.begin(*maker),
+            BackupChange::FoundClone { schedule, backups } => {
+                self.details_of(schedule)?;
+                self.backup_makers.clones.remove(schedule);
+                self.backup_makers.clones.extend(backups.as_deref().map(|names| (schedule.clone(), shortened(names))));
             }
             BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
             BackupChange::Restored { keyspace, id, done } => {

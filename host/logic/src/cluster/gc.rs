@@ -292,10 +292,8 @@ impl State {
     /// - The partition's owners have reported again that they are in sync.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
-            let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
-            let all: BTreeSet<NodeId> = self.owners(partition, RING_WIDTH_MAX).iter().chain(next).copied().collect();
-            self.gc.confirmed.remove(&partition);
-            self.gc.leftovers.entry(partition).or_default().extend(all);
+            let holders = self.all_owners(partition, RING_WIDTH_MAX);
+            self.gc.unconfirm(partition, holders);
         }
     }
 
@@ -338,6 +336,12 @@ impl State {
 }
 
 impl GcState {
+    /// Suspends GC of a partition until `holders` have deleted what they don't own, and its owners have compared it.
+    pub(super) fn unconfirm(&mut self, partition: PartitionId, holders: impl IntoIterator<Item = NodeId>) {
+        self.confirmed.remove(&partition);
+        self.leftovers.entry(partition).or_default().extend(holders);
+    }
+
     pub(super) fn forget_confirmations(&mut self, node: NodeId) {
         self.confirmed.retain(|_, owners| owners.remove(&node).is_none() || !owners.is_empty());
     }

@@ -90,6 +90,12 @@ impl Entry {
             Self::Backup { change } => return change.history_text(),
             Self::Rebuild { change } => return change.history_text(before < after),
             Self::AcceptLoss { keyspace, .. } => format!("the loss of data in keyspace {keyspace:?} was accepted"),
+            Self::Recover { recovery } => {
+                format!("the cluster was recovered with {} members", recovery.survivors.len())
+            }
+            Self::NewIdentity { original, .. } if before < after => {
+                format!("this copy of the cluster {original:032x} got an id of its own")
+            }
             Self::Advance => PERIODIC.to_string(),
             Self::Change { request, .. } => request.to_string(),
             Self::Region { change, .. } => change.to_string(),
@@ -101,7 +107,7 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::DrainedAt { .. } | Self::Confirm { .. } | Self::Rid { .. } => return None,
-            Self::DropsApplied { .. } | Self::FilterUsed { .. } => return None,
+            Self::DropsApplied { .. } | Self::FilterUsed { .. } | Self::NewIdentity { .. } => return None,
             // Log entries about plugins get their history text from `State::plugin_history_text`, which can look up the
             // plugin's name.
             Self::InstallPlugin { .. }

@@ -129,6 +129,10 @@ impl State {
         let earlier_plugin = known.resolver_hash;
         let mut keyspace = self.with_quarantine_flag(keyspace);
         keyspace.set_copies(has);
+        // An operator who chooses a number of copies, also the present one, no longer wants that from before a recovery.
+        if self.copies_wanted(id) != Some(wanted) || keyspace == self.keyspaces[&id] {
+            self.generation.copies.remove(&id);
+        }
         if earlier_plugin != keyspace.resolver_hash {
             self.keep_for_rollback(id, earlier_plugin, false);
         }

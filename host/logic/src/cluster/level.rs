@@ -25,8 +25,18 @@ use alloc::format;
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
 /// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
-///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`].
+///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
+///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, the epoch log has a [`super::Generation`]. A recovery raises the cluster to it.
+pub const RECOVERY_LEVEL: u32 = 8;
+
+/// From this feature level on, the epoch log has [`super::BackupMakers`].
+pub const BACKUP_MAKERS_LEVEL: u32 = 8;
+
+/// From this feature level on, a node that restarts in a region without a leader coordinates writes.
+pub const CUT_OFF_LEVEL: u32 = 8;
 
 /// From this feature level on, the puts and deletes of causal keyspaces leave receipts.
 pub const PUT_RECEIPTS_LEVEL: u32 = 8;

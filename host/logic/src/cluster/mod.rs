@@ -34,6 +34,7 @@ pub mod gossip;
 mod tests;
 
 pub use backups::details::{BackupDetails, KeptPeriods, ScheduleDetails, ScheduleOptions};
+pub use backups::makers::BackupMakers;
 pub use backups::{
     BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
 };
@@ -44,24 +45,26 @@ pub use keyspaces::held_names::HeldName;
 pub use kind::{Feature, KeyspaceKind, PurgeRule, Support, WhileFailing};
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
-    BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
-    LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, LOSSES_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL,
-    OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL,
-    PUT_RECEIPTS_LEVEL, QUERIES_LEVEL, REBUILD_LEVEL, RECEIPTS_LEVEL, REGIONS_LEVEL, RESTORED_DOTS_LEVEL, REVERT_LEVEL,
-    TOKEN_EVICTION_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
+    BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, CATCH_UP_LEVEL, CUT_OFF_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL,
+    HELD_NAMES_LEVEL, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, LOSSES_LEVEL,
+    MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL,
+    PLUGIN_USES_LEVEL, PURGE_LEVEL, PUT_RECEIPTS_LEVEL, QUERIES_LEVEL, REBUILD_LEVEL, RECEIPTS_LEVEL, RECOVERY_LEVEL,
+    REGIONS_LEVEL, RESTORED_DOTS_LEVEL, REVERT_LEVEL, TOKEN_EVICTION_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
+pub use membership::generation::Generation;
+pub use membership::guards::rebuilds::{Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
+pub use membership::guards::status::{Duty, NodeStatus};
+pub use membership::guards::witness::{DiskHistory, DiskMark, WITNESS_WAIT_MS, Witness};
 pub use membership::losses::{Loss, Losses};
 pub use membership::plan::{Load, Plan};
-pub use membership::rebuilds::{Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
+pub use membership::recovery::Recovery;
 pub use membership::region_plan::RegionDryRun;
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
-pub use membership::status::{Duty, NodeStatus};
 pub use membership::tables::Tables;
 pub use membership::voters::VOTERS_MAX;
-pub use membership::witness::{DiskHistory, DiskMark, WITNESS_WAIT_MS, Witness};
 pub use names::{VERSION_BYTES_MAX, bound_version, check_name};
 pub use parts::{Addresses, Copies, Keyspace, KeyspaceMode, Member, MemberState};
 pub use plugins::shadows::{Shadow, Shadows};
@@ -163,6 +166,10 @@ pub struct State {
     pub rebuilds: Rebuilds,
     /// Empty below the feature level [`LOSSES_LEVEL`].
     pub losses: Losses,
+    /// Empty below the feature level [`RECOVERY_LEVEL`].
+    pub generation: Generation,
+    /// Empty below the feature level [`BACKUP_MAKERS_LEVEL`].
+    pub backup_makers: BackupMakers,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -411,6 +418,10 @@ pub enum Entry {
         /// The epoch in which the operator has seen the loss. The request is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
+    /// Gives up all members but some survivors. The result is the first state of a new log.
+    Recover { recovery: Recovery },
+    /// Gives a copy of the cluster `original` the id `cluster`, and ends its schedules. Requires [`RECOVERY_LEVEL`].
+    NewIdentity { original: u128, cluster: u128 },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -267,6 +267,11 @@ impl Ring {
         Self { width, owners }
     }
 
+    /// Builds a ring from the `width` owners of each partition, in the order of the partitions.
+    pub(super) const fn of_rows(width: u8, owners: Vec<NodeId>) -> Self {
+        Self { width, owners }
+    }
+
     /// Builds a ring in which each partition has its owners of all `parts`, in that order.
     #[must_use]
     pub fn side_by_side(parts: &[Self]) -> Self {

@@ -16,6 +16,7 @@ mod voters;
 mod regions;
 mod rebuilds;
 mod losses;
+mod recovery;
 
 fn found() -> Entry {
     Entry::Found {
@@ -29,8 +30,9 @@ fn found() -> Entry {
 
 /// The stored bytes of a state, without the fields that level 8 has added at its end.
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
+    let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
     let later =
-        postcard::to_allocvec(&(&state.erasing_began, &state.plugin_uses, &state.rebuilds, &state.losses)).unwrap();
+        postcard::to_allocvec(&(erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers)).unwrap();
     postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 

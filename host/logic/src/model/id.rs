@@ -61,6 +61,15 @@ id!(
     Incarnation(u64), "i"
 );
 
+impl Incarnation {
+    /// What a process writes into its dots while the log has granted it nothing: 52 random bits of its boot id. The
+    /// number is above all granted ones, below all timestamps, and exact in JSON.
+    #[must_use]
+    pub const fn provisional(boot_id: u128) -> Self {
+        Self(1 << 52 | (boot_id >> 76) as u64)
+    }
+}
+
 /// The unique id of one write, as in dotted version vectors: the coordinator, its boot number (incarnation) and a
 /// counter.
 ///

@@ -245,6 +245,7 @@ impl Node {
             me: options.me,
             boot_id: options.boot_id,
             incarnation: Incarnation(0),
+            started_us: None,
             limits: options.limits,
             gossip: options.gossip,
             seed: options.seed,
@@ -398,12 +399,13 @@ impl Node {
 
     fn next_dot(&mut self) -> Dot {
         self.dot_counter += 1;
-        Dot { node: self.view.me, incarnation: self.view.incarnation, counter: self.dot_counter }
+        Dot { node: self.view.me, incarnation: self.view.dot_incarnation(), counter: self.dot_counter }
     }
 
     /// Adopts a new cluster state, notifies each subsystem, and resumes the work that waited for the new epoch.
     fn on_cluster_state(&mut self, step: &mut Step<'_>, state: Arc<State>) {
         let before = core::mem::replace(&mut self.view.state, state);
+        self.view.started_us.get_or_insert(step.now.mono_us);
         self.view.ring_digests.update(&self.view.state);
         // Removed and dead members no longer count when this node checks its clock for skew.
         for (_, left) in self.view.peers.iter_mut().filter(|(peer, _)| !self.view.state.has_living(**peer)) {

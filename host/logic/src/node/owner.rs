@@ -253,7 +253,7 @@ impl Node {
     pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, mut write: OwnerWrite, policy: Policy) {
         write.needs_original = write.version.is_touched()
             && self.gc.may_have_purged_since_read(&self.view, self.view.place_of(&write.key).1, &write.version);
-        // No version of a closed epoch may arrive anew. An owner only confirms that it has this one, or its successor.
+        // An owner stores no further version of a closed epoch. It only confirms that it has it, or its successor.
         if write.repeated_in.is_some()
             && self.gc.is_closed(&self.view, self.view.place_of(&write.key).1, &write.version, true)
         {

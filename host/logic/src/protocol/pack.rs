@@ -6,6 +6,7 @@
 use crate::model::id::{KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::protocol::page::Span;
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
@@ -17,6 +18,8 @@ pub struct Pack {
     pub attempt: u64,
     pub span: Span,
     pub want: PackWant,
+    /// The names of the regions whose owners are not asked. The answer may lack their latest writes.
+    pub without_regions: Vec<String>,
 }
 
 /// What a backup asks an owner for.
@@ -45,14 +48,16 @@ impl Pack {
     /// Asks for the bucket digests of a keyspace in a partition.
     #[must_use]
     pub fn digests(attempt: u64, keyspace: KeyspaceId, partition: PartitionId) -> Self {
-        Self { attempt, span: Span::of_partition(keyspace, partition), want: PackWant::Digests }
+        let span = Span::of_partition(keyspace, partition);
+        Self { attempt, span, want: PackWant::Digests, without_regions: Vec::new() }
     }
 
     /// Asks for the first page of the records in `buckets`.
     #[must_use]
     pub fn records(attempt: u64, keyspace: KeyspaceId, partition: PartitionId, buckets: Range<u16>) -> Self {
         let [start, end] = [buckets.start, buckets.end].map(|bucket| partition.bucket_start(bucket));
-        Self { attempt, span: Span { keyspace, partition, start, end, reverse: false }, want: PackWant::Records }
+        let span = Span { keyspace, partition, start, end, reverse: false };
+        Self { attempt, span, want: PackWant::Records, without_regions: Vec::new() }
     }
 
     /// Asks for the page that begins at [`Packed::rest`].

@@ -27,8 +27,8 @@ const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 /// address's `Arc`, so the reference count shows whether the address is still connected.
 pub(super) type PlainClients = LruMap<(Port, IpAddr), Arc<()>>;
 
-/// The certificates with which users have recently connected, by user and end in Unix seconds. The `Arc` counts the open
-/// connections, as in [`PlainClients`].
+/// The certificates with which users have recently connected, by user and end in Unix seconds. The `Arc` counts the
+/// open connections, as in [`PlainClients`].
 pub(super) type UserCertificates = LruMap<(String, u64), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.

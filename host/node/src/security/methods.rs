@@ -117,6 +117,8 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Admin/PlanChange", Cluster(Operate)),
     change("/mks.v1.Admin/ChangeMembers", Cluster(Operate)),
     change("/mks.v1.Admin/RebuildNode", Cluster(Operate)),
+    change("/mks.v1.Admin/Recover", Cluster(Operate)),
+    change("/mks.v1.Admin/NewIdentity", Cluster(Operate)),
     method("/mks.v1.Admin/ListRegions", Cluster(Observe)),
     method("/mks.v1.Admin/PlanRegion", Cluster(Operate)),
     change("/mks.v1.Admin/ChangeRegion", Cluster(Operate)),

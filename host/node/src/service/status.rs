@@ -12,7 +12,6 @@ mod quorums;
 mod speed;
 mod ready;
 mod waits;
-mod gc;
 mod diagnosis;
 mod gauges;
 mod load;
@@ -20,8 +19,8 @@ mod load;
 pub use backups::{backups, restore_status};
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
-pub use gc::gc_waits;
 pub use load::{history, keep_history, traffic};
+pub use losses::copies::lowered_copies;
 pub use memory::log_engine_memory;
 pub use nodes::advice_if_lost;
 pub use plugins::disputed;
@@ -31,6 +30,7 @@ pub use ready::not_ready;
 pub use regions::{cut_regions, has_copies_in, layout_warnings, reachable_members, region_name};
 pub(crate) use speed::SpeedMonitor;
 pub use speed::delays;
+pub use waits::gc::gc_waits;
 pub use waits::waits;
 
 use crate::observe::metrics::{Sample, SampleKind, plain};
@@ -55,10 +55,12 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(disk::warnings(handle));
     warnings.extend(disk::rebuilds::warning(handle));
     warnings.extend(losses::warnings(&state));
+    warnings.extend(lowered_copies(&state));
     warnings.extend(memory::warnings(handle));
     warnings.extend(waits(handle, &state));
-    warnings.extend(gc::stalled_gc_warning(handle, &state));
+    warnings.extend(waits::gc::stalled_gc_warning(handle, &state));
     warnings.extend(backups::warnings(&state));
+    quorums::drop_steps_that_need_a_leader(handle, &state, &mut warnings);
     warnings.sort_by_key(|warning| Reverse(warning.severity));
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }

@@ -2,8 +2,10 @@
 
 use anyhow::{Context as _, bail};
 use mks_admin::backup::LocalSource;
-use mks_backup::{BackupSource as _, CreateOptions, ErrorKind, Lacking, Repository, Retention};
-use mks_logic::cluster::{BACKUP_DETAILS_LEVEL, BackupChange, Completed, Entry, Schedule, ScheduleDetails, State};
+use mks_backup::{BackupSource as _, CreateOptions, ErrorKind, Lacking, Repository, Retention, Summary};
+use mks_logic::cluster::{
+    BACKUP_DETAILS_LEVEL, BACKUP_MAKERS_LEVEL, BackupChange, Completed, Entry, Schedule, ScheduleDetails, State,
+};
 use mks_logic::protocol::pack::Pack;
 use mks_os::clock::wall_ms;
 use mks_settings::{Backup, read_key};
@@ -12,6 +14,8 @@ use std::time::Duration;
 /// The limits of how long a backup waits for the cluster or the repository. Between them, it waits for half a period.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
+/// The most backups of a clone that a warning names.
+const NAMED_MAX: usize = 3;
 /// The end of the warning about a last backup that is gone. The warning stays until the next backup.
 const OLDER_COPY: &str = "is gone. Unless you deleted it, an older copy of the repository is mounted";
 
@@ -38,7 +42,7 @@ impl<'a> ScheduleTurn<'a> {
         Self { source, settings, state, target, schedule: &state.backups.schedules[target], details }
     }
 
-    pub(super) async fn run(&self) -> anyhow::Result<()> {
+    pub(super) async fn run(&self, maker: u64) -> anyhow::Result<()> {
         let repository = self.open().await?;
         if let Some(last) = self.sufficient_backup(&repository).await? {
             self.prune(&repository).await?;
@@ -46,7 +50,7 @@ impl<'a> ScheduleTurn<'a> {
             return self.report(&repository, last).await;
         }
         let gap = self.missing_backup(&repository).await;
-        match self.back_up(&repository).await {
+        match self.back_up(&repository, self.next_id(maker).await?).await {
             Ok(saved) => self.report(&repository, saved).await?,
             Err(error) => {
                 // A delete may make space for the next attempt. If it fails too, the first error says more.
@@ -143,8 +147,17 @@ impl<'a> ScheduleTurn<'a> {
         true
     }
 
-    async fn back_up(&self, repository: &Repository) -> Result<FinishedBackup, mks_backup::Error> {
+    /// Lets the epoch log number the next backup, by which it later knows the backup as its own.
+    async fn next_id(&self, maker: u64) -> anyhow::Result<Option<u128>> {
+        if self.state.level >= BACKUP_MAKERS_LEVEL {
+            self.propose(BackupChange::Begin { maker }).await?;
+        }
+        Ok(self.source.0.epoch_log.watch().borrow().backup_makers.id_of(maker))
+    }
+
+    async fn back_up(&self, repository: &Repository, id: Option<u128>) -> Result<FinishedBackup, mks_backup::Error> {
         let options = CreateOptions {
+            id,
             keyspaces: self.details.options.keyspaces.clone(),
             except: self.details.options.except.clone(),
             bytes_per_second: self.settings.bytes_per_second,
@@ -174,7 +187,28 @@ impl<'a> ScheduleTurn<'a> {
         self.propose(BackupChange::Saved { schedule, backup, repository: repository.identify().await?, lacking }).await
     }
 
+    /// Reports the backups that a clone of this cluster has made with its copy of the schedule, if there are any.
+    async fn finds_clone(&self, repository: &Repository) -> anyhow::Result<bool> {
+        let mut backups = repository.list().await?.backups;
+        let state = self.source.0.epoch_log.watch().borrow().clone();
+        let is_of_schedule =
+            |one: &Summary| one.cluster == state.cluster && one.schedule.as_deref() == Some(self.target);
+        backups.retain(|backup| is_of_schedule(backup) && state.backup_makers.is_of_clone(backup.id));
+        let names = Vec::from_iter(backups.iter().rev().take(NAMED_MAX).map(|backup| backup.name.as_str())).join(", ");
+        let more =
+            if backups.len() > NAMED_MAX { format!(" and {} more", backups.len() - NAMED_MAX) } else { String::new() };
+        let found = (!backups.is_empty()).then(|| names + &more);
+        if found.as_ref() != state.backup_makers.clones.get(self.target) {
+            self.propose(BackupChange::FoundClone { schedule: self.target.to_owned(), backups: found }).await?;
+        }
+        Ok(!backups.is_empty())
+    }
+
     async fn prune(&self, repository: &Repository) -> anyhow::Result<()> {
+        // The backups of a clone would push out this cluster's own, or the other way round.
+        if self.state.level >= BACKUP_MAKERS_LEVEL && self.finds_clone(repository).await? {
+            return Ok(());
+        }
         // The operator may have raised the numbers during the backup.
         let state = self.source.0.epoch_log.watch().borrow().clone();
         let Some(schedule) = state.backups.schedules.get(self.target) else { return Ok(()) };

@@ -15,7 +15,8 @@ use mks::service::handle::{Handle, Site};
 use mks::service::pace::StreamLimits;
 use mks::service::view::{NodeView, PeerView, ScrubView};
 use mks_builtin::BUILTINS;
-use mks_epoch_log::{EpochLog, LogStatus, ProposeError};
+use mks_epoch_log::{EpochLog, LogStatus, ProposeError, RecoveryRequest, Survey};
+use mks_format::fault::Fault;
 use mks_format::token::Tokens;
 use mks_logic::cluster::ring::{Candidate, Ring};
 use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, KeyspaceMode, LEVEL, Member, MemberState, State};
@@ -574,5 +575,9 @@ impl EpochLog for FakeLog {
     fn status(&self) -> LogStatus {
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
         LogStatus { leader: *self.leader.lock().unwrap(), term: 5, applied: 17, voters, learners: Vec::new() }
+    }
+
+    fn recover(&self, _: RecoveryRequest) -> BoxFuture<'_, Result<Survey, Fault>> {
+        Box::pin(async { Ok(Survey { state: self.state.borrow().clone(), silent: [].into(), recovered: None }) })
     }
 }

@@ -39,6 +39,7 @@ const TABLE: &[(&str, &str)] = &[
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
     ("---OA", "Admin/ListRegions, Admin/PlanRegion, Admin/ChangeRegion, GET /v1/regions"),
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact, Admin/RebuildNode"),
+    ("---OA", "Admin/Recover, Admin/NewIdentity"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
     ("----A", "Access/Change, Access/List, Kv/DeleteRange, Kv/ApplyAndView, DELETE /range/k"),

@@ -5,7 +5,7 @@ use mks_tests_cluster::{Cluster, Node, NodeSetup, Output, TextClient as _, mks_a
 
 pub(crate) const EU: [u64; 3] = [1, 2, 3];
 pub(crate) const US: [u64; 3] = [4, 5, 6];
-pub(super) const WITNESS: u64 = 7;
+pub(crate) const WITNESS: u64 = 7;
 
 /// Runs `mks` with the words of `command` through a node.
 pub(crate) fn ask(cluster: &Cluster, id: u64, command: &str) -> Output {
@@ -73,7 +73,7 @@ impl Layout {
     }
 
     /// Starts all seven nodes, with the keyspace `default` in both regions.
-    pub(super) async fn start_all(self, cluster: &mut Cluster) {
+    pub(crate) async fn start_all(self, cluster: &mut Cluster) {
         self.start_first_nodes(cluster).await;
         self.add_regions(cluster).await;
         extend_to_us(cluster, "default").await;

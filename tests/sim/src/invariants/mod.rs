@@ -78,6 +78,11 @@ pub trait Invariant {
         Ok(())
     }
 
+    /// Called when a machine has left the old epoch log for that of a recovery.
+    fn survived(&mut self, _sim: &SimState, _node: NodeId) -> Verdict {
+        Ok(())
+    }
+
     /// Called when a client receives a reply.
     fn replied(&mut self, _sim: &SimState, _replied: &Replied<'_>) -> Verdict {
         Ok(())
@@ -182,6 +187,23 @@ pub(crate) fn of_nodes() -> Vec<Box<dyn Invariant>> {
         Box::<durability::scrub::Scrub>::default(),
         Box::<node::digests::Digests>::default(),
     ]
+}
+
+/// Creates the invariants of a run that loses its majority. Acknowledged writes may be lost in it, so they judge the
+/// disks of the survivors, and not the history of the clients.
+pub(crate) fn of_survivors() -> Vec<Box<dyn Invariant>> {
+    let mut invariants = of_nodes();
+    invariants.extend::<[Box<dyn Invariant>; 8]>([
+        Box::<durability::convergence::Convergence>::default(),
+        Box::<node::leftovers::Leftovers>::default(),
+        Box::<node::liveness::Liveness>::default(),
+        Box::<durability::moves::Moves>::default(),
+        Box::<consistency::phantoms::Phantoms>::default(),
+        Box::<durability::rebuilds::Rebuilds>::default(),
+        Box::<durability::recovery::Survivors>::default(),
+        Box::<durability::tombstone_gc::TombstoneGc>::default(),
+    ]);
+    invariants
 }
 
 /// Returns the key and version of the write that `effect` sends to a peer or to the disk, if any. The returned boolean

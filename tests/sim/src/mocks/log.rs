@@ -42,9 +42,17 @@ pub struct Log {
     pub stalled_until: u64,
     /// Whether the Raft leader's next proposal is already in the simulator's event queue.
     pub lead_scheduled: bool,
+    /// After a recovery: the position of its entry, and the state that this was applied to. That is the latest state of
+    /// the survivors, which may lack the entries just before the position.
+    pub recovery: Option<(usize, Arc<State>)>,
 }
 
 impl Log {
+    /// Whether a node that has applied this number of entries still follows the log from before a recovery.
+    pub(crate) fn is_of_old_log(&self, applied: usize) -> bool {
+        self.recovery.as_ref().is_some_and(|(at, _)| applied <= *at)
+    }
+
     /// The hash of the resolver or CRDT plugin that the workload's keyspace uses.
     #[must_use]
     pub fn plugin(&self) -> ResolverHash {

@@ -5,7 +5,7 @@
 //! numbers.
 
 use super::draw::usual_limits;
-use super::{MS, PaxosPlan, Plan, Rule, damage, regions};
+use super::{MS, PaxosPlan, Plan, Rule, damage, recovery, regions};
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
@@ -122,6 +122,8 @@ static DIRECTED: &[Scenario] = &[
     scenario("lone-owners", lone_owners, &[Bug::CutOffOwnerSkipped]),
     scenario("old-disk", old_disk, &[Bug::OldDiskServes, Bug::SlowWitnessSkipped]),
     scenario("damage", Plan::damaged, &[]),
+    scenario("recovery", Plan::recovered, &[]),
+    scenario("stale-survivors", recovery::stale_survivors, &[Bug::SurvivorsUnmerged, Bug::EpochsReused]),
     scenario("stale-rebuilds", damage::stale_rebuilds, &[Bug::RebuiltReadsEarly]),
     scenario("rebuilt-acceptors", damage::rebuilt_acceptors, &[Bug::RebuiltVotesEarly]),
     scenario("purged-rebuilds", |seed| purging(seed, Workload::Tombstones, &[Fault::Damage]), &[Bug::SalvageUnsifted]),

@@ -42,6 +42,7 @@ pub(crate) const INSPECTORS: u64 = 46;
 pub(crate) const REGIONS: u64 = 47;
 pub(crate) const ERASURE: u64 = 48;
 pub(crate) const DAMAGE: u64 = 49;
+pub(crate) const RECOVERY: u64 = 50;
 /// Each fault class has its own random number generator. The generator for class `i` is seeded from the run's seed and
 /// `FAULTS + i`.
 pub(crate) const FAULTS: u64 = 100;

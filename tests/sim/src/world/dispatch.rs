@@ -132,6 +132,7 @@ impl World {
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
             Effect::Disk(job) => self.submit_job(id, job),
+            Effect::Propose { .. } if self.sim.log.is_of_old_log(self.sim.machine(id).applied) => {}
             Effect::Propose { entry } => self.propose_lossy(entry),
             Effect::Reply { ticket, mut reply } => {
                 let is_unknown = matches!(reply, Err(OpError::Timeout { missed: MissedQuorum::Unknown, .. }));

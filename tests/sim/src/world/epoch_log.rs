@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Lets an operator accept each loss that the cluster has recorded.
-    fn accept_losses(&mut self) {
+    pub(super) fn accept_losses(&mut self) {
         let state = Arc::clone(&self.sim.log.state);
         for (id, loss) in &state.losses.open {
             if self.sim.losses.insert(*id, loss.clone()).as_ref() != Some(loss) {
@@ -104,12 +104,17 @@ impl World {
         if matches!(entry, Entry::DropKeyspace { .. }) {
             self.free_name_early();
         }
+        let holds = accepted && matches!(entry, Entry::Hold { .. });
+        self.record_entry(entry, holds || was != change_progress(&self.sim.log.state));
+    }
+
+    /// Adds an applied entry to the log, and sends it to all nodes. Some may lag behind one that `is_a_step`.
+    pub(super) fn record_entry(&mut self, entry: Entry, is_a_step: bool) {
         self.sim.log.entries.push(entry);
         let state = Arc::clone(&self.sim.log.state);
         self.sim.log.states.push(state);
         self.schedule_lead();
-        let holds = matches!(self.sim.log.entries.last(), Some(Entry::Hold { .. }));
-        if was != change_progress(&self.sim.log.state) || accepted && holds {
+        if is_a_step {
             self.lag_random_nodes();
         }
         let upto = self.sim.log.entries.len();
@@ -135,7 +140,15 @@ impl World {
             self.schedule(after, Event::Deliver { node: id, upto });
             return;
         }
-        for at in machine.applied..upto {
+        let applied = machine.applied;
+        if self.sim.log.is_of_old_log(applied) {
+            // The entries that no survivor had applied are lost.
+            if !self.sim.log.is_of_old_log(upto) {
+                self.follow_recovery(id);
+            }
+            return;
+        }
+        for at in applied..upto {
             let entry = self.sim.log.entries[at].clone();
             let then = Arc::clone(&self.sim.log.states[at]);
             let gap = mutation == Some(Mutation::LogGap) && id == NodeId(1) && at % 3 == 1;

@@ -159,6 +159,7 @@ impl World {
             Fault::RegionCut => self.cut_region(a, lasts, RegionCut::drawn(number)),
             Fault::Regions => self.change_regions(number),
             Fault::RegionLost => self.lose_region(a),
+            Fault::MajorityLost => self.lose_majority(a, number),
             Fault::Erase => self.sim.log.begin_erasing().into_iter().for_each(|entry| self.propose(entry)),
             // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream => {}
@@ -174,9 +175,8 @@ impl World {
         };
         let (up, joining) = (of(MemberState::Up), of(MemberState::Joining));
         let pick = |from: &[NodeId]| (!from.is_empty()).then(|| from[(number >> 8) as usize % from.len()]);
-        let off = |machine: &&Machine| machine.gone && !state.members.contains_key(&machine.id);
-        let off = |machine: &Machine| off(&machine) && !state.removed.contains_key(&machine.id);
-        let spare = self.sim.machines.iter().find(|machine| off(machine)).map(|machine| machine.id);
+        let is_spare = |machine: &&Machine| machine.gone && self.sim.is_unused(machine.id);
+        let spare = self.sim.machines.iter().find(is_spare).map(|machine| machine.id);
         let request = match number % 16 {
             0..8 if !joining.is_empty() && state.regions.exist() => {
                 if let Some(entry) = pick(&joining).and_then(|node| self.accept_into_region(node)) {

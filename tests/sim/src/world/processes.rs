@@ -67,7 +67,11 @@ impl World {
         if self.machine(id).node.is_some() || self.machine(id).gone {
             return;
         }
-        if !self.has_reported_salvage(id) || !self.open_digests(id) {
+        let is_of_old_log = |world: &Self| world.sim.log.is_of_old_log(world.sim.machine(id).applied);
+        if is_of_old_log(self) {
+            self.follow_recovery(id);
+        }
+        if is_of_old_log(self) || !self.has_reported_salvage(id) || !self.open_digests(id) {
             // The process waits for the epoch log. If it cannot read its disk, it exits and is restarted.
             self.schedule(20 * MS, Event::Start { node: id });
             return;

@@ -24,7 +24,7 @@ use crate::sim_state::{Phase, SimState};
 use crate::trace::{Retention, Trace};
 use bytes::Bytes;
 use mks_logic::model::id::{Key, NodeId};
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 /// Returns a key that is in the same partition as `key`, but in the run's second keyspace.
@@ -54,7 +54,9 @@ impl World {
     /// Creates a simulated cluster in which all nodes have joined and have just started.
     #[must_use]
     pub fn new(plan: Plan, keep: Retention) -> Self {
-        Self::checked_by(invariants::all(), plan, keep)
+        let invariants =
+            if plan.faults.has(Fault::MajorityLost) { invariants::of_survivors() } else { invariants::all() };
+        Self::checked_by(invariants, plan, keep)
     }
 
     /// Creates a simulated cluster that must satisfy only the given invariants.
@@ -79,6 +81,7 @@ impl World {
             waiting: 0,
             watchers_behind: 0,
             node_lost: false,
+            unusable: BTreeSet::new(),
             has_damaged_two: false,
             losses: BTreeMap::new(),
             survivors: None,

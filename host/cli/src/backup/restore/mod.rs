@@ -95,7 +95,8 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         let sender = RecordSender::new(nodes, args.wait, args.rate, args.plan);
         let client = &nodes.any;
         let choices = &args.choices;
-        KeyRestore { repository, manifest, is_named, client, sender, choices, is_plan: args.plan, output }
+        let region = args.keys.region.as_deref().unwrap_or_default();
+        KeyRestore { repository, manifest, is_named, client, sender, choices, region, is_plan: args.plan, output }
             .run(&args.keys)
             .await
     };
@@ -173,7 +174,9 @@ async fn restore_keyspaces(
     let mut missing = MissingData::default();
     if args.choices.keyspace.is_empty() {
         for lacking in &manifest.lacking {
-            missing.add_keyspace(&lacking.keyspace, &format!("the backup could not read it: {}", lacking.reason));
+            if manifest.keyspace(&lacking.keyspace).is_none() {
+                missing.add_keyspace(&lacking.keyspace, &format!("the backup could not read it: {}", lacking.reason));
+            }
         }
         if missing.is_empty()
             && let Some(previous) = previous
@@ -181,6 +184,8 @@ async fn restore_keyspaces(
             plan.remarks.extend(lacking_keyspaces(manifest, previous));
         }
     }
+    let partial = manifest.lacking.iter().filter(|lacking| manifest.keyspace(&lacking.keyspace).is_some());
+    plan.remarks.extend(partial.map(|lacking| format!("the backup lacks a part of {lacking}")));
     plan.remarks.iter().for_each(|remark| output.remark(remark));
     if args.plan {
         return preview(repository, &manifest.name, plan, &capacity, missing, output).await;

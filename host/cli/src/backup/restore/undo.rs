@@ -43,6 +43,7 @@ const OUTCOMES: [(Kind, &str, &str); 6] = [
 /// The options that choose keys.
 #[derive(Clone, Debug, Args)]
 #[group(id = "keys", conflicts_with_all = ["n", "users", "allow_incomplete", "status", "abort"])]
+#[command(group = clap::ArgGroup::new("chosen_keys").args(["key", "prefix"]).multiple(true))]
 pub(super) struct KeyArgs {
     /// Restore only this partition key with its sort keys, while the keyspace stays open; may be repeated
     #[arg(long)]
@@ -50,6 +51,9 @@ pub(super) struct KeyArgs {
     /// Restore only the partition keys that begin with this text, or with --key the sort keys. The keyspace stays open
     #[arg(long, value_name = "TEXT")]
     prefix: Option<OsString>,
+    /// With --key or --prefix: wait only for this region. The others get the keys when they are back
+    #[arg(long, value_name = "NAME", requires = "chosen_keys")]
+    pub(super) region: Option<String>,
 }
 
 impl KeyArgs {
@@ -136,6 +140,8 @@ pub(super) struct KeyRestore<'a> {
     pub(super) client: &'a Client,
     pub(super) sender: RecordSender<'a>,
     pub(super) choices: &'a Choices,
+    /// The only region that must answer, or empty.
+    pub(super) region: &'a str,
     pub(super) is_plan: bool,
     pub(super) output: &'a Output,
 }
@@ -257,6 +263,7 @@ impl KeyRestore<'_> {
                     plan: self.is_plan,
                     repeats_after_ms: call.repeats_after_ms().filter(|_| !self.is_plan),
                     call_id: call.id.clone(),
+                    region: self.region.to_owned(),
                 });
                 async move { backup.restore_keys(request).await }
             };

@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Data types", &["counter", "set", "apply", "view"]),
     ("Keyspaces and their rules", &["keyspace", "plugin"]),
     ("Inspect a cluster", &["status", "doctor", "ring", "moves", "epoch", "bench"]),
-    ("Maintain a cluster", &["node", "region", "backup", "restore", "repair", "scrub", "storage"]),
+    ("Maintain a cluster", &["node", "region", "backup", "restore", "recover", "repair", "scrub", "storage"]),
     ("Security", &["login", "logout", "whoami", "password", "user", "role", "token", "access", "cert"]),
     ("Shell", &["completions", "man"]),
 ];

@@ -109,11 +109,13 @@ impl State {
             if self.members.len() >= MEMBERS_MAX {
                 return Err(Refusal::Invalid(format!("the cluster has {MEMBERS_MAX} nodes, which is the limit")));
             }
-            member.incarnation = Incarnation(1);
+            // A lost entry may have given this id to another node.
+            let first = Incarnation(self.generation.began.0 + 1);
+            member.incarnation = first;
             self.members.insert(node, member);
             self.forget_addresses(&moved);
             self.advance_epoch();
-            return Ok(Applied::Opened(Incarnation(1)));
+            return Ok(Applied::Opened(first));
         };
         if known.directory != member.directory {
             return Err(Refusal::IdTaken { node });

@@ -1,4 +1,4 @@
-//! What the cluster has lost with dead members and damaged stores. `docs/design/losses.md` says who respects that, and why.
+//! What the cluster has lost with dead members and damaged stores. `docs/design/losses.md` says who respects that.
 
 use super::tables::Replication;
 use crate::cluster::{Applied, LOSSES_LEVEL, Refusal, State};

@@ -3,6 +3,8 @@
 //! An operator's request changes the list of regions at once. The ring and the keyspaces follow it through ordinary
 //! changes.
 
+mod ring;
+
 use crate::cluster::names::check_name;
 use crate::cluster::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use crate::cluster::{Copies, Keyspace, MemberState, REGIONS_LEVEL, Refusal, State};
@@ -203,7 +205,11 @@ impl State {
                 return Err(invalid(format!("region {name:?} holds data, so it can't become a witness")));
             }
             Some(region) => region.id,
-            None => Self::create_region(&mut regions, name, is_witness, nodes.len())?,
+            None if is_witness => Self::create_region(&mut regions, name, true, nodes.len())?,
+            None => {
+                self.check_has_grown_back()?;
+                Self::create_region(&mut regions, name, false, nodes.len())?
+            }
         };
         for node in &nodes {
             if self.member_mut(*node)?.state == MemberState::Dead {

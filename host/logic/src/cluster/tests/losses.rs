@@ -7,7 +7,7 @@ const SINGLE: KeyspaceId = KeyspaceId(2);
 const LOCKS: KeyspaceId = KeyspaceId(3);
 
 /// Five members, with the default keyspace, one with a single copy, and a linearizable one.
-fn five() -> State {
+pub(super) fn five() -> State {
     let mut state = State { level: LEVEL, ..formed() };
     let locks =
         Keyspace { mode: KeyspaceMode::Linearizable, durability: Durability::Sync, ..keyspace("locks", 3, 2, 2) };

@@ -11,15 +11,15 @@ const EU: RegionId = RegionId(1);
 const US: RegionId = RegionId(2);
 const FIRST: PartitionId = PartitionId(0);
 
-fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
+pub(super) fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
-fn add_as(name: &str, nodes: &[u64], is_witness: bool, copies: Option<u8>) -> Entry {
+pub(super) fn add_as(name: &str, nodes: &[u64], is_witness: bool, copies: Option<u8>) -> Entry {
     Entry::Region { change: RegionChange::Add { name: name.into(), nodes: ids(nodes), is_witness, copies }, seen: None }
 }
 
-fn add(name: &str, nodes: &[u64]) -> Entry {
+pub(super) fn add(name: &str, nodes: &[u64]) -> Entry {
     add_as(name, nodes, false, None)
 }
 
@@ -53,7 +53,7 @@ fn without_regions() -> State {
 }
 
 /// The regions `eu` (1 to 3) and `us` (4 to 6), the witness 7, and the keyspace `carts` with `n` owners.
-fn two_regions(n: u8) -> State {
+pub(super) fn two_regions(n: u8) -> State {
     let mut state = without_regions();
     apply(&mut state, &[add("eu", &[]), add("us", &[4, 5, 6]), add_as("tie", &[7], true, None)]);
     complete_all(&mut state);

@@ -33,7 +33,7 @@ impl Node {
     }
 
     /// Marks a causal write as a retry if this node knows an attempt of it that may have written.
-    pub(super) fn recall_attempts(&mut self, waiter: Waiter, request: &mut Request) {
+    pub(super) fn relate_to_attempts(&mut self, waiter: Waiter, request: &mut Request) {
         if !self.is_causal_write(request) {
             return;
         }

@@ -32,8 +32,6 @@ mod serve;
 
 pub(crate) use claims::Claims;
 
-use super::plugin::PluginCall;
-use super::write::Update;
 use crate::coordinator::retry::made_ms;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
@@ -250,16 +248,8 @@ impl Node {
             return impossible();
         };
         let DedupOp { request, key, write, claim, began, .. } = op;
-        let (client, dedup) = ((waiter, deadline), Some(DedupResult { claim, known, began }));
-        let begun = match write {
-            Retried::Put(value) => {
-                self.start_write(step, client, &request, &key, value.map_or(Update::Delete, Update::Put), dedup)
-            }
-            Retried::Apply(action) => self
-                .check_capacity(1)
-                .and_then(|()| self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, dedup))),
-        };
-        if let Err(error) = begun {
+        let result = DedupResult { claim, known, began };
+        if let Err(error) = self.start_checked_write(step, (waiter, deadline), request, key, write, result) {
             self.reply(step, waiter, Err(error));
         }
     }

@@ -4,7 +4,9 @@ mod routing;
 mod restore;
 pub(crate) mod validation;
 
+use super::dedup::{DedupResult, Retried};
 use super::plugin::PluginCall;
+use super::write::Update;
 use crate::cluster::KeyspaceKind;
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::quorum::QuorumOptions;
@@ -35,9 +37,30 @@ pub(crate) enum Route {
 }
 
 impl Node {
+    /// Starts a write once the replicas have answered about its earlier attempts.
+    pub(super) fn start_checked_write(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: Request,
+        key: Key,
+        write: Retried,
+        dedup: DedupResult,
+    ) -> Result<(), OpError> {
+        match write {
+            Retried::Put(value) => {
+                self.start_write(step, client, &request, &key, value.map_or(Update::Delete, Update::Put), Some(dedup))
+            }
+            Retried::Apply(action) => {
+                self.check_capacity(1)?;
+                self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, Some(dedup)))
+            }
+        }
+    }
+
     /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
     pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) {
-        self.recall_attempts(waiter, &mut request);
+        self.relate_to_attempts(waiter, &mut request);
         let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
         let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
         if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, client, request)) {
@@ -61,7 +84,7 @@ impl Node {
             self.start_validation(step, (waiter, deadline), request);
             return Ok(());
         }
-        if request.origin.restores() {
+        if request.origin.restores() && !matches!(request.reach, Reach::Named(_)) {
             request.reach = Reach::All;
         }
         if request.session.is_some()
@@ -203,7 +226,7 @@ impl Node {
                 ..*batch
             };
             let waiter = Waiter::Item { batch: tag, item };
-            self.recall_attempts(waiter, &mut request);
+            self.relate_to_attempts(waiter, &mut request);
             let started = match verdicts.remove(&item).transpose() {
                 Ok(validator) => {
                     let request = Request { validated_by: validator.map(Box::new), ..request };

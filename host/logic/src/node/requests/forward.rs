@@ -68,8 +68,8 @@ impl Node {
         if passes_on { OpError::NoAdmittedOwner } else { OpError::NoOwner }
     }
 
-    /// Whether this node forwards writes even as their owner. Only the epoch log admits a process that has started, and
-    /// a region that is cut off can't reach it.
+    /// Whether this node forwards writes even as their owner. A process that has just started can't tell yet whether
+    /// its region is cut off from the leader.
     pub(crate) fn passes_writes_on(&self) -> bool {
         !self.view.may(Duty::Coordinate) && self.view.state.regions.exist()
     }

@@ -76,14 +76,17 @@ impl Node {
     ///
     /// # Errors
     /// If this node can't serve the request, however often it compares.
-    fn comparison_progress(&self, Pack { attempt, span, .. }: &Pack) -> Result<ComparisonProgress, OpError> {
+    fn comparison_progress(&self, pack: &Pack) -> Result<ComparisonProgress, OpError> {
+        let Pack { attempt, span, without_regions, .. } = pack;
         let keyspace = self.view.keyspace(span.keyspace)?;
         // The backup would look complete, and would push out those that have the data.
         if self.view.state.losses.open.contains_key(&span.keyspace) {
             return Err(OpError::DataLost { keyspace: keyspace.name.clone() });
         }
         let owners = self.view.state.owners_of(span.partition, span.keyspace);
-        let is_trusted = self.view.may_in(span.partition, Duty::Represent) && self.view.state.has_living(self.view.me);
+        // No leader may be there to admit a node of the remaining regions.
+        let duty = if without_regions.is_empty() { Duty::Represent } else { Duty::Count };
+        let is_trusted = self.view.may_in(span.partition, duty) && self.view.state.has_living(self.view.me);
         if !is_trusted || !owners.read.contains(&self.view.me) {
             return Err(OpError::NoOwner);
         }
@@ -93,11 +96,13 @@ impl Node {
         }
         let mut progress = ComparisonProgress { done: 0, needed: 0, open: Vec::new() };
         let is_compared = |owner: &NodeId| self.packs.compared.contains(&(*attempt, (span.partition, *owner)));
+        let regions = &self.view.state.regions;
+        let is_left_out = |owner| regions.get(regions.of(owner)).is_some_and(|it| without_regions.contains(&it.name));
         let region_width = self.view.owners(span.place(), Reach::Own).read.len();
         // Each region acknowledges writes alone. N - W + 1 of its owners overlap all its write quorums.
         for region in owners.read.chunks(region_width) {
             let others = region.iter().copied().filter(|owner| *owner != self.view.me);
-            let others = others.filter(|owner| self.view.state.has_living(*owner));
+            let others = others.filter(|owner| self.view.state.has_living(*owner) && !is_left_out(*owner));
             let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_compared);
             let overlapping = (region.len() + 1).saturating_sub(owners.w[0].min(owners.w[1]).into());
             let needed = overlapping.saturating_sub(region.contains(&self.view.me).into()).min(done.len() + open.len());

@@ -184,7 +184,8 @@ impl Node {
     /// Whether the watcher may hold a value of which no owner has a trace: GC has purged its delete, or it was lost.
     fn needs_reset(&self, span: &Span, since: Since) -> bool {
         let purged = self.view.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
-        matches!(since, Since::Watermark(epoch) if epoch < purged.max(self.view.state.losses.quorum_lost_in(span.keyspace)))
+        let lost = self.view.state.losses.quorum_lost_in(span.keyspace);
+        matches!(since, Since::Watermark(epoch) if epoch < purged.max(lost))
     }
 
     /// Chooses the next page of changes to read for a watcher: keys from the change log, or a rescan of all watched
@@ -346,8 +347,8 @@ impl Node {
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
-    /// Fails the watch requests for partitions that this node has lost, and for keyspaces that were dropped or have lost
-    /// a write quorum since the state `before`. Their watchers then need a replay.
+    /// Fails the watch requests for partitions that this node has lost, and for keyspaces that were dropped or have
+    /// lost a write quorum since the state `before`. Their watchers then need a replay.
     pub(crate) fn end_lost_watches(&mut self, step: &mut Step<'_>, before: &State) {
         let state = &self.view.state;
         let me = self.view.me;

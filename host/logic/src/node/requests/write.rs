@@ -314,7 +314,7 @@ impl Node {
     ) -> Version {
         let written = self.timestamp(step.now, above);
         let digest = value_digest(value.as_deref());
-        let unallocated = Dot { node: self.view.me, incarnation: self.view.incarnation, counter: 0 };
+        let unallocated = Dot { node: self.view.me, incarnation: self.view.dot_incarnation(), counter: 0 };
         let dot = if policy.causal { unallocated } else { self.next_dot() };
         let lineage = if policy.erases && !policy.causal {
             erasure::lineage_of_write(self.view.cluster_time(step.now).unix_ms(), Hlc::ZERO)

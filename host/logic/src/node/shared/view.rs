@@ -4,7 +4,7 @@ use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::cluster::{Duty, Keyspace, NodeStatus, Owners, State};
+use crate::cluster::{CUT_OFF_LEVEL, Duty, Keyspace, NodeStatus, Owners, State, WITNESS_WAIT_MS};
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -55,8 +55,10 @@ pub(crate) struct NodeView {
     /// A random id that identifies this run of the node's process.
     pub(crate) boot_id: u128,
     /// This process's incarnation: a number that the cluster assigns each time the node starts. Zero until it is
-    /// assigned. The node coordinates no writes until then.
+    /// assigned.
     pub(crate) incarnation: Incarnation,
+    /// When this process got its first cluster state.
+    pub(crate) started_us: Option<MonoUs>,
     /// When the current or latest step began.
     pub(crate) step_us: MonoUs,
     pub(crate) limits: Limits,
@@ -78,14 +80,34 @@ pub(crate) struct NodeView {
 }
 
 impl NodeView {
+    fn status(&self) -> NodeStatus {
+        match NodeStatus::of(self.incarnation) {
+            NodeStatus::Checked if self.is_cut_off() => NodeStatus::CutOff,
+            status => status,
+        }
+    }
+
+    /// A neighbor links only with a process whose disk it has accepted. The wait lets all other witnesses answer.
+    fn is_cut_off(&self) -> bool {
+        let State { regions, level, .. } = &*self.state;
+        let has_waited = self.started_us.is_some_and(|at_us| self.step_us >= at_us + WITNESS_WAIT_MS * 1_000);
+        let mut neighbors = regions.members_of(regions.of(self.me)).filter(|node| self.state.has_living(*node));
+        has_waited && *level >= CUT_OFF_LEVEL && neighbors.any(|node| self.is_linked(node))
+    }
+
+    /// The incarnation in the dots of this process.
+    pub(crate) const fn dot_incarnation(&self) -> Incarnation {
+        if self.incarnation.0 == 0 { Incarnation::provisional(self.boot_id) } else { self.incarnation }
+    }
+
     /// Whether the status of this process allows `duty`, apart from any partition.
-    pub(crate) const fn may(&self, duty: Duty) -> bool {
-        NodeStatus::of(self.incarnation).may(duty)
+    pub(crate) fn may(&self, duty: Duty) -> bool {
+        self.status().may(duty)
     }
 
     /// Whether the status of this process allows `duty` in `partition`.
     pub(crate) fn may_in(&self, partition: PartitionId, duty: Duty) -> bool {
-        NodeStatus::of(self.incarnation).within(&self.state.rebuilds, self.me, partition).may(duty)
+        self.status().within(&self.state.rebuilds, self.me, partition).may(duty)
     }
 
     /// The highest feature level that a peer's release supports. `None` until the peer reports it.

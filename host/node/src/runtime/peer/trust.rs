@@ -36,7 +36,7 @@ const DISK: &str = "mks-disk-bin";
 /// The header with which a witness refuses an old copy of a data directory. It has the id of the witness.
 const WITNESS: &str = "mks-witness";
 
-/// The header with which a member refuses the stream of a removed node. It has the id of that node.
+/// The header with which a member refuses a removed node. It has the id of that node.
 const REMOVED: &str = "mks-removed";
 
 /// Signs outgoing peer calls and verifies incoming ones.
@@ -74,12 +74,13 @@ fn shown_history(metadata: &MetadataMap) -> Option<DiskHistory> {
 pub(super) fn check_not_removed(state: &State, from: NodeId, metadata: &MetadataMap) -> Result<(), Status> {
     let is_its_directory =
         |removed: &Removed| shown_history(metadata).is_some_and(|it| it.directory == removed.directory);
-    if !state.removed.get(&from).is_some_and(is_its_directory) {
-        return Ok(());
-    }
+    if state.removed.get(&from).is_some_and(is_its_directory) { Err(removal_notice(from)) } else { Ok(()) }
+}
+
+fn removal_notice(from: NodeId) -> Status {
     let mut status = Status::failed_precondition(Refusal::Removed { node: from }.to_string());
     status.metadata_mut().insert(REMOVED, MetadataValue::from(from.0));
-    Err(status)
+    status
 }
 
 /// Extracts the authentication challenge, if any, from a gRPC error. A call that was challenged had no effect.
@@ -147,10 +148,13 @@ impl Trust {
         }
     }
 
-    /// Refuses an authenticated call if its process runs on an old copy of a data directory. Returns the boot id of
-    /// that process, unless it runs an earlier release.
+    /// Refuses an authenticated call if its process runs on an old copy of a data directory, or on one that a recovery
+    /// has given up. Returns the boot id of that process, unless it runs an earlier release.
     pub(super) fn check_disk(&self, from: NodeId, metadata: &MetadataMap) -> Result<Option<u128>, Status> {
         let Some(history) = shown_history(metadata) else { return Ok(None) };
+        if self.security.state().has_given_up(from, history.directory) {
+            return Err(removal_notice(from));
+        }
         if !self.marks.is_old_copy(from, &history) {
             return Ok(Some(history.boot_id));
         }

@@ -91,6 +91,16 @@ pub(super) fn warnings(state: &State) -> Vec<Warning> {
             let text = format!("backups in {target:?} can't be restored whole: {damage}");
             warnings.push(Code::BackupDamaged.warn(text, "mks backup schedule"));
         }
+        if let Some(names) = state.backup_makers.clones.get(target) {
+            let text = format!(
+                "another copy of this cluster has made backups in {target:?}, so the schedule deletes none: {names}"
+            );
+            let steps = vec![
+                "On the clone, which may be this cluster: mks recover --new-identity".to_owned(),
+                format!("Then delete each of its backups: mks backup delete NAME --from {target}"),
+            ];
+            warnings.push(Warning { steps, ..Code::BackupOfClone.warn(text, "mks backup schedule") });
+        }
         if schedule.is_overdue(wall_ms(), GRACE_MS) {
             let since = moment(latest_ms(schedule));
             let text = format!("no backup to {target:?} has the writes since {since} UTC; its schedule is overdue");

@@ -1,5 +1,7 @@
 //! Warnings about the data that dead members and damaged stores have taken along.
 
+pub(super) mod copies;
+
 use mks_format::warning::{Code, Warning};
 use mks_logic::cluster::{Keyspace, Loss, State};
 use mks_logic::model::id::NodeId;

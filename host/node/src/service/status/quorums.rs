@@ -1,6 +1,6 @@
 //! Explains missing quorums: of replicas for this node's requests, and of Raft voters for configuration changes.
 
-use super::regions::{failure_causes, reachable_members};
+use super::regions::{failure_causes, lacks_majority, reachable_members};
 use crate::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::warning::{Code, Warning};
@@ -33,15 +33,29 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     let log = handle.epoch_log.status();
     // Check that this node reaches a majority of the Raft voters. A leader keeps its role even after losing the
     // majority.
-    let is_alone =
-        is_ready && log.voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= log.voters.len();
+    let is_alone = is_ready && lacks_majority(handle, &reached);
     // Warn about a missing Raft leader only after this node has loaded its epoch log. Until then, the voters are
     // unknown.
     let no_leader = state.cluster != 0 && log.leader.is_none_or(|leader| leader == handle.node && is_alone);
     let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
                 voters is up. Requests for data need no leader";
     let missing = is_ready.then(|| missing_owners_warning(state, handle.node, &reached)).flatten();
-    missing.into_iter().chain(no_leader.then(|| Code::NoLeader.warn(text, "mks node list"))).collect()
+    let steps = vec!["Start the voters that are down. If most are lost for good: mks recover --plan".to_owned()];
+    missing
+        .into_iter()
+        .chain(no_leader.then(|| Warning { steps, ..Code::NoLeader.warn(text, "mks node list") }))
+        .collect()
+}
+
+/// The steps of these warnings change the configuration. Without a majority, only that of `NO_LEADER` works.
+pub(super) fn drop_steps_that_need_a_leader(handle: &Handle, state: &State, warnings: &mut [Warning]) {
+    const NEED_LEADER: [Code; 5] =
+        [Code::NodeDown, Code::RegionCut, Code::QuorumMissing, Code::CopiesLowered, Code::RegionHoldsMajority];
+    let has_no_leader = warnings.iter().any(|warning| warning.code == Code::NoLeader.word());
+    if has_no_leader && lacks_majority(handle, &reachable_members(handle, state)) {
+        let needs_leader = |warning: &&mut Warning| NEED_LEADER.iter().any(|code| code.word() == warning.code);
+        warnings.iter_mut().filter(needs_leader).for_each(|warning| warning.steps.clear());
+    }
 }
 
 /// Counts the partitions by how many of their owners this node reaches. `None` until this node serves requests.

@@ -4,7 +4,7 @@ use super::gauge;
 use crate::observe::metrics::Sample;
 use crate::service::handle::Handle;
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::{MemberState, Region, State};
+use mks_logic::cluster::{CUT_OFF_LEVEL, MemberState, Region, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::RegionHints;
@@ -28,6 +28,12 @@ pub fn reachable_members(handle: &Handle, state: &State) -> BTreeSet<NodeId> {
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.is_reachable() && state.has_living(peer.node));
     peers.map(|peer| peer.node).chain([handle.node]).collect()
+}
+
+/// Whether the `reached` members have no majority of the voters.
+pub(super) fn lacks_majority(handle: &Handle, reached: &BTreeSet<NodeId>) -> bool {
+    let voters = handle.epoch_log.status().voters;
+    voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= voters.len()
 }
 
 /// How many living members of a region are among the `reached` ones, and how many it has.
@@ -62,16 +68,15 @@ fn awaits_admission(handle: &Handle) -> bool {
     handle.lifecycle.is_running() && handle.view.load().incarnation.0 == 0
 }
 
-/// Whether this node serves before it is admitted: no leader can admit it, and its neighbors can take its writes.
+/// Whether this node serves before it is admitted: no leader can admit it, and a neighbor has accepted its disk.
 pub(super) fn serves_without_admission(handle: &Handle, state: &State) -> bool {
     let home = state.regions.of(handle.node);
     if !state.has_living(handle.node) || state.regions.get(home).is_none_or(|region| region.is_witness) {
         return false;
     }
     let reached = reachable_members(handle, state);
-    let voters = handle.epoch_log.status().voters;
-    let lacks_majority = voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= voters.len();
-    lacks_majority && reached.iter().any(|node| *node != handle.node && state.regions.of(*node) == home)
+    lacks_majority(handle, &reached)
+        && reached.iter().any(|node| *node != handle.node && state.regions.of(*node) == home)
 }
 
 /// Unreachable regions are ignored while this node starts or stops, unless they may be why it is not admitted.
@@ -84,8 +89,13 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
         warnings.extend(cut_regions(handle, state).into_iter().map(|region| cut_warning(state, region)));
     }
     if is_ready && awaits_admission(handle) {
-        let text = "this node has started while no majority of the voters is reachable. Until the epoch log admits it, \
-                    it passes writes to other owners in its region; do not restart those";
+        let effect = match state.level < CUT_OFF_LEVEL {
+            true => "it passes writes to other owners in its region; do not restart those",
+            false => "it serves reads and writes of its region, but no watches",
+        };
+        let text = format!(
+            "this node has started while no majority of the voters is reachable. Until the epoch log admits it, {effect}"
+        );
         warnings.push(Code::NotAdmitted.warn(text, LIST));
     }
     warnings

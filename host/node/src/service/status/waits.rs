@@ -1,4 +1,6 @@
-//! Reports what a membership change is waiting for, and on which nodes.
+//! Reports what a membership change or tombstone GC is waiting for, and on which nodes.
+
+pub(super) mod gc;
 
 use super::nodes::advice_if_lost;
 use crate::service::handle::Handle;
@@ -120,7 +122,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
 }
 
 /// A member's name. If the member is down, adds a note on how to remove it.
-pub(super) fn describe_member(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
+fn describe_member(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
     if is_down(node) && state.has_living(node) {
         format!("{node} (does not answer gossip; if {})", advice_if_lost(state, node, is_down))
     } else {

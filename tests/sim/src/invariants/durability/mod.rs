@@ -8,6 +8,7 @@ pub(super) mod handover;
 pub(super) mod moves;
 pub(super) mod offers;
 pub(super) mod rebuilds;
+pub(super) mod recovery;
 pub(crate) mod regions;
 pub(super) mod scrub;
 pub(super) mod tombstone_gc;

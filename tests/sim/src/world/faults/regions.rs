@@ -20,6 +20,7 @@ pub(crate) struct RegionCut {
     pub(crate) keeps_streams: bool,
     pub(crate) lacks_leader: bool,
     pub(crate) restarts_node: bool,
+    pub(crate) restarts_all: bool,
 }
 
 impl RegionCut {
@@ -28,6 +29,7 @@ impl RegionCut {
             keeps_streams: number & 1 == 1,
             lacks_leader: number >> 8 & 3 != 0,
             restarts_node: number >> 10 & 3 == 0,
+            restarts_all: number >> 10 & 7 == 1,
         }
     }
 }
@@ -45,15 +47,15 @@ impl World {
             // Members without a leader catch up with each other.
             let upto = inside.iter().map(|id| self.sim.machine(*id).applied).max().unwrap_or(0);
             let until = self.sim.now_us + lasts;
-            for id in inside {
+            for id in inside.iter().copied() {
                 if self.machine(id).log_lag_until <= self.sim.now_us {
                     self.deliver(id, upto);
                 }
                 self.machine(id).log_lag_until = until.max(self.machine(id).log_lag_until);
             }
         }
-        if cut.restarts_node {
-            self.crash(node, false, 50 * MS);
+        for id in inside.into_iter().filter(|id| cut.restarts_all || cut.restarts_node && *id == node) {
+            self.crash(id, false, 50 * MS);
         }
     }
 
@@ -63,11 +65,11 @@ impl World {
         let late = self.sim.plan.regions.as_ref().and_then(|regions| regions.late);
         let machines: Vec<NodeId> = late.iter().flat_map(|late| self.sim.plan.machines_in(*late)).collect();
         let is_joining = |node: &NodeId| state.members.get(node).is_some_and(|one| one.state == MemberState::Joining);
-        let is_off = |node: &NodeId| !state.members.contains_key(node) && !state.removed.contains_key(node);
+        let is_off = |node: &NodeId| self.sim.is_unused(*node);
         if let Some(late) = late.filter(|_| machines.iter().all(is_joining)) {
             self.propose(add_to_region(late, machines, false, None));
         } else if machines.iter().any(is_off) {
-            for node in machines.into_iter().filter(is_off) {
+            for node in Vec::from_iter(machines.into_iter().filter(is_off)) {
                 self.machine(node).gone = false;
                 self.start(node);
             }

@@ -41,12 +41,13 @@ impl Node {
         self.confirm_next_records(step, tag);
     }
 
-    fn unconfirmed_records(&self, Pack { span, .. }: &Pack, page: &Packed) -> VecDeque<usize> {
+    fn unconfirmed_records(&self, Pack { span, without_regions, .. }: &Pack, page: &Packed) -> VecDeque<usize> {
         let state = &self.view.state;
         let owners = state.owners_of(span.partition, span.keyspace);
         // Once a majority was declared dead, no read can succeed, and the records of the survivors are all there is.
         let has_majority = owners.read.iter().filter(|owner| state.has_living(**owner)).count() >= owners.r.into();
-        if !has_majority || !self.view.keyspace(span.keyspace).is_ok_and(|keyspace| keyspace.is_linearizable()) {
+        let can_read = has_majority && without_regions.is_empty();
+        if !can_read || !self.view.keyspace(span.keyspace).is_ok_and(|keyspace| keyspace.is_linearizable()) {
             return VecDeque::new();
         }
         let confirmed = state.watermark(span.partition).epoch;

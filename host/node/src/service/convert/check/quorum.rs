@@ -42,7 +42,10 @@ impl Checker<'_> {
     }
 
     /// Looks up the region that a request names.
-    pub(super) fn reach(self, name: &str) -> Result<Reach, Fault> {
+    ///
+    /// # Errors
+    /// If the cluster has no such region.
+    pub fn reach(self, name: &str) -> Result<Reach, Fault> {
         let regions = &self.state.regions;
         match name {
             ALL_REGIONS if regions.exist() => Ok(Reach::All),

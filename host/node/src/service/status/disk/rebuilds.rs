@@ -8,10 +8,10 @@ use mks_logic::model::id::NodeId;
 
 /// One warning for each member whose rebuild is requested or has not ended.
 pub(in crate::service::status) fn progress(state: &State) -> impl Iterator<Item = Warning> {
-    state.members.keys().filter_map(|node| Some(rebuilding(*node, state.rebuilds.stage(*node)?)))
+    state.members.keys().filter_map(|node| Some(rebuilding(state, *node, state.rebuilds.stage(*node)?)))
 }
 
-fn rebuilding(node: NodeId, stage: RebuildStage) -> Warning {
+fn rebuilding(state: &State, node: NodeId, stage: RebuildStage) -> Warning {
     let text = match stage {
         RebuildStage::Requested => format!(
             "{node} was asked to rebuild its store. It begins when it runs; `mks doctor` says what else it waits for"
@@ -19,6 +19,10 @@ fn rebuilding(node: NodeId, stage: RebuildStage) -> Warning {
         RebuildStage::Copying => {
             format!("{node} copies what is readable into a new store, and serves nothing meanwhile")
         }
+        RebuildStage::Fetching { partitions, left } if state.rebuilds.has_begun(node, state.log_id()) => format!(
+            "{node} merges its copies with those of the other survivors: until then, it counts in no quorum of {left} \
+             of {partitions} partitions"
+        ),
         RebuildStage::Fetching { partitions, left } => format!(
             "{node} rebuilds its store: it counts in no quorum of {left} of {partitions} partitions until it has \
              fetched them"
@@ -37,7 +41,7 @@ pub(in crate::service::status) fn not_ready(handle: &Handle) -> Option<Warning> 
     let is_whole = |peer: &PeerView| (peer.alive || peer.linked) && state.rebuilds.stage(peer.node).is_none();
     // Just after a start, no peer is linked yet.
     let is_needed = others().any(|peer| peer.linked) && !others().any(is_whole);
-    (!is_needed).then(|| rebuilding(handle.node, stage))
+    (!is_needed).then(|| rebuilding(&state, handle.node, stage))
 }
 
 pub(in crate::service::status) fn warning(handle: &Handle) -> Option<Warning> {

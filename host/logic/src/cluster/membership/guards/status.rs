@@ -10,6 +10,8 @@ pub enum NodeStatus {
     Unchecked,
     /// The store has passed its own checks, and no peer that answered has seen later writes of it.
     Checked,
+    /// No leader has admitted the checked process for a while, and a neighbor in its region has accepted its disk.
+    CutOff,
     /// The epoch log has admitted the process, but its store may have forgotten writes or promises of the partition.
     InDoubt,
     /// The epoch log has admitted the process, and has given it an incarnation.
@@ -45,7 +47,7 @@ impl NodeStatus {
     pub fn within(self, rebuilds: &Rebuilds, node: NodeId, partition: PartitionId) -> Self {
         match (self, rebuilds.doubts(node, partition)) {
             (Self::Admitted, true) => Self::InDoubt,
-            (Self::Checked, true) => Self::Unchecked,
+            (Self::Checked | Self::CutOff, true) => Self::Unchecked,
             (status, _) => status,
         }
     }
@@ -54,8 +56,9 @@ impl NodeStatus {
     pub const fn may(self, duty: Duty) -> bool {
         match duty {
             Duty::Elect => !matches!(self, Self::Unchecked),
-            Duty::Count => matches!(self, Self::Checked | Self::Admitted),
-            Duty::Coordinate | Duty::TakeRepairs | Duty::Report => matches!(self, Self::InDoubt | Self::Admitted),
+            Duty::Count => matches!(self, Self::Checked | Self::CutOff | Self::Admitted),
+            Duty::Coordinate => matches!(self, Self::CutOff | Self::InDoubt | Self::Admitted),
+            Duty::TakeRepairs | Duty::Report => matches!(self, Self::InDoubt | Self::Admitted),
             Duty::Represent => matches!(self, Self::Admitted),
         }
     }

@@ -8,36 +8,43 @@ use alloc::vec::Vec;
 
 impl State {
     /// The members of a region that should own data.
-    pub(super) fn candidates_in(&self, region: RegionId) -> Vec<Candidate<'_>> {
+    pub(in crate::cluster) fn candidates_in(&self, region: RegionId) -> Vec<Candidate<'_>> {
         self.candidates().into_iter().filter(|candidate| self.regions.of(candidate.node) == region).collect()
     }
 
     /// The region that leaves, if a keyspace still has owners there.
-    pub(super) fn needed_leaving_region(&self) -> Option<RegionId> {
+    pub(in crate::cluster) fn needed_leaving_region(&self) -> Option<RegionId> {
         self.regions.leaving().map(|region| region.id).filter(|_| self.widest() > self.regions.width())
     }
 
     /// Solves the places of each region on their own. A region that leaves keeps the places that it has in `base`, as
-    /// its members may be dead.
-    pub(super) fn solve_by_region(&self, base: &Ring) -> Result<Ring, RingError> {
+    /// its members may be dead. So does one that a recovery has left with fewer than K members.
+    pub(in crate::cluster) fn solve_by_region(&self, base: &Ring) -> Result<Ring, RingError> {
         let mut parts = Vec::new();
         for region in self.regions.list.iter().filter(|region| region.keeps_data()) {
             let candidates = self.candidates_in(region.id);
             let has_places = base.iter().flat_map(|(_, row)| row).any(|node| self.regions.of(*node) == region.id);
             let previous = has_places.then(|| self.places_of(region.id, base));
             let (bits, copies) = (self.partition_bits, self.regions.copies);
-            parts.push(Ring::solve_near(bits, copies, &candidates, previous.as_ref(), self.all_leftovers())?);
+            parts.push(match previous {
+                Some(previous) if candidates.len() < copies.into() => previous,
+                _ => Ring::solve_near(bits, copies, &candidates, previous.as_ref(), self.all_leftovers())?,
+            });
         }
         parts.extend(self.needed_leaving_region().map(|region| self.places_of(region, base)));
         Ok(Ring::side_by_side(&parts))
     }
 
     /// Verifies a ring that another node has computed from `base`. It must have the width of the next ring.
-    pub(super) fn verify_by_region(&self, base: &Ring, ring: &Ring) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn verify_by_region(&self, base: &Ring, ring: &Ring) -> Result<(), Refusal> {
         let mut parts = Vec::new();
         for region in self.regions.list.iter().filter(|region| region.keeps_data()) {
-            let part = self.places_of(region.id, ring);
-            let verified = part.verify(self.partition_bits, &self.candidates_in(region.id));
+            let (part, candidates) = (self.places_of(region.id, ring), self.candidates_in(region.id));
+            if candidates.len() < self.regions.copies.into() {
+                parts.push(self.places_of(region.id, base));
+                continue;
+            }
+            let verified = part.verify(self.partition_bits, &candidates);
             verified.map_err(|error| Refusal::Invalid(error.to_string()))?;
             parts.push(part);
         }

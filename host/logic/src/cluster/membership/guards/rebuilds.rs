@@ -3,7 +3,7 @@
 //! A member whose store is damaged copies what is readable into a new store. It then reports the rest with
 //! [`RebuildChange::Begin`], and fetches it as in a move. `docs/design/rebuilds.md` explains why no write is missed.
 
-use super::tables::Tables;
+use crate::cluster::membership::tables::Tables;
 use crate::cluster::{Applied, REBUILD_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -145,7 +145,7 @@ impl State {
     }
 
     /// Whether a write quorum of these tables may have forgotten a write.
-    pub(super) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
+    pub(in crate::cluster) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
         tables.old.iter().filter(|owner| !self.is_whole(**owner, partition)).count() >= usize::from(tables.now.w)
     }
 
@@ -226,6 +226,7 @@ impl State {
         let receipts_lost_ms = if is_partial { last.map_or(0, |last| last.receipts_lost_ms) } else { at_ms.max(1) };
         let rebuild =
             Rebuild { id: boot_id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
+        self.generation.merging.retain(|partition| !rebuild.waits.contains(partition));
         self.rebuilds.latest.insert(node, rebuild);
         self.rebuilds.requested.remove(&node);
         self.rebuilds.turns.remove(&node);
@@ -240,7 +241,9 @@ impl State {
             return Err(Refusal::Order(format!("{node} rebuilds none of these partitions, or has reported them")));
         }
         for partition in due {
-            self.record_losses(node, partition);
+            if !self.generation.merging.contains(&partition) {
+                self.record_losses(node, partition);
+            }
             self.rebuilds.latest.entry(node).and_modify(|rebuild| _ = rebuild.waits.remove(&partition));
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Reports what tombstone GC is waiting for.
 
-use super::waits::describe_member;
+use super::describe_member;
 use crate::service::handle::Handle;
 use mks_format::warning::{Code, Warning};
 use mks_logic::cluster::{Awaited, State};
@@ -19,7 +19,7 @@ const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
 /// ignored, because GC pauses for them by design.
-pub(super) fn stalled_gc_warning(handle: &Handle, state: &State) -> Option<Warning> {
+pub(in crate::service::status) fn stalled_gc_warning(handle: &Handle, state: &State) -> Option<Warning> {
     let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
     let watermark = state.partitions().filter(stays).map(|partition| state.watermark(partition).epoch).min();
     let watermark = watermark.unwrap_or(state.closed().epoch);

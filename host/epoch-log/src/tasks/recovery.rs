@@ -1,0 +1,188 @@
+//! Finds the survivors of a lost majority, and lets them begin a new epoch log (`docs/design/recovery.md`).
+//!
+//! The survivor with the lowest id begins, and only once. The others notice that, and follow it.
+
+use super::catch_up::members_after;
+use crate::identity::random_id;
+use crate::interface::{Fence, RecoveryRequest, Survey};
+use crate::seeds::new_log::{self, STATE_WAIT};
+use crate::shared::SharedLog;
+use crate::storage::{AppliedState, LogId, Membership, blocking, with_later_entries};
+use crate::wire::{Envelope, Kind, PROBE_WAIT, RecoveryCall, request_status};
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use mks_format::fault::{Fault, Reason};
+use mks_logic::cluster::{Entry, RECOVERY_LEVEL, Recovery, State};
+use mks_logic::model::id::NodeId;
+use mks_logic::port::StoreError;
+use mks_os::clock::wall_ms;
+use openraft::{BasicNode, CommittedLeaderId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::warn;
+
+/// The pause between two rounds in which a node without a leader asks for a later log.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A member that answers.
+struct Survivor {
+    address: String,
+    /// The last entry that it has.
+    last: Option<LogId>,
+    hears_leader: bool,
+    level: u32,
+}
+
+/// Follows a recovery that another survivor has begun, until the task is aborted.
+pub(crate) async fn follow(core: Arc<SharedLog>) {
+    let mut last_asked = core.options.node;
+    loop {
+        sleep(PAUSE).await;
+        if core.leader().is_some() || core.state.borrow().ring.is_none() {
+            continue;
+        }
+        let members = members_after(&core, last_asked);
+        last_asked = members.last().copied().unwrap_or(last_asked);
+        let mut answers: FuturesUnordered<_> = members.into_iter().map(|node| later_log(&core, node)).collect();
+        while let Some(answer) = answers.next().await {
+            let Some(first) = answer else { continue };
+            if let Err(error) = begin(&core, first).await {
+                warn!(%error, "this node can't follow the recovery of its cluster yet");
+            }
+        }
+    }
+}
+
+async fn later_log(core: &SharedLog, node: NodeId) -> Option<AppliedState> {
+    let (wire, address) = (core.options.wire.as_ref(), core.address_of(node)?);
+    let (status, _) = request_status(wire, &address, PROBE_WAIT).await.ok()?;
+    let identity = Some(core.identity()).filter(|identity| identity.cluster != status.cluster)?;
+    new_log::ask(wire, &address, &identity).await
+}
+
+/// Orders the next process to start from `first`, and ends this one. A second order changes nothing.
+pub(crate) async fn begin(core: &SharedLog, first: AppliedState) -> Result<(), StoreError> {
+    let _one_at_a_time = core.admissions.lock().await;
+    let me = core.identity();
+    if core.fenced.borrow().is_none() && new_log::waits_for(&first.state, me.cluster, me.node, me.directory) {
+        blocking(&core.options.store, move |store| new_log::order(store, &first)).await?;
+        core.fence(Fence::Recovered);
+    }
+    Ok(())
+}
+
+/// The latest state that this node can compute. An entry of its log may be committed, although it has not heard so.
+pub(crate) async fn last_state(core: &SharedLog) -> Result<AppliedState, StoreError> {
+    let (image, adopted) = (core.machine.image(), core.machine.latest());
+    let own = blocking(&core.options.store, move |store| with_later_entries(store, image)).await?;
+    Ok(if adopted.applied > own.applied { adopted } else { own })
+}
+
+fn later(why: impl std::fmt::Display) -> Fault {
+    Fault::new(Reason::Busy, format!("{why}. Nothing was changed; try again"))
+}
+
+/// Returns `None` if the member does not answer.
+async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(NodeId, Survivor)>, Fault> {
+    let Some(address) = core.discovered.address(known, node) else { return Ok(None) };
+    let answer = request_status(core.options.wire.as_ref(), &address, PROBE_WAIT).await;
+    let Some((status, process)) = answer.ok().filter(|(status, _)| status.node == node && status.cluster != 0) else {
+        return Ok(None);
+    };
+    if status.cluster != known.log_id() && !known.generation.earlier_logs.contains(&status.cluster) {
+        return Err(later(format!("{node} follows another epoch log, maybe that of a recovery")));
+    }
+    let probed = core.probe(node).await;
+    let view = probed.as_ref().and_then(|probed| probed.view);
+    let last = probed.and_then(|probed| probed.raft.last_log_id).max(view.and_then(|view| view.applied));
+    let hears_leader = view.is_some_and(|view| view.has_leader);
+    Ok(Some((node, Survivor { address, last, hears_leader, level: process.release.level })))
+}
+
+async fn call(core: &SharedLog, to: NodeId, address: &str, call: RecoveryCall) -> Result<Option<Vec<u8>>, Fault> {
+    let answer = core.call(address, Kind::Recovery, &call, STATE_WAIT).await;
+    answer.map_err(|error| Fault::new(Reason::Busy, format!("{to} has failed: {error}. Repeat the command")))
+}
+
+fn envelope<T>(core: &SharedLog, to: NodeId, message: T) -> Envelope<T> {
+    Envelope { cluster: *core.cluster.borrow(), to, message }
+}
+
+/// Returns the latest state of all members that answer, and those members apart from this node.
+async fn find_survivors(core: &SharedLog) -> Result<(AppliedState, BTreeMap<NodeId, Survivor>), Fault> {
+    let mut latest = last_state(core).await.map_err(later)?;
+    let (mut asked, mut survivors) = (BTreeSet::from([core.options.node]), BTreeMap::new());
+    // A later state may have further members.
+    loop {
+        let known = Arc::clone(&latest.state);
+        let new = known.members.keys().filter(|node| known.has_living(**node) && asked.insert(**node));
+        for answer in join_all(new.map(|node| ask(core, &known, *node))).await {
+            survivors.extend(answer?);
+        }
+        let is_ahead = |(_, one): &(&NodeId, &Survivor)| one.last > latest.applied && one.level >= RECOVERY_LEVEL;
+        let Some((&node, ahead)) = survivors.iter().filter(is_ahead).max_by_key(|(_, one)| one.last) else {
+            return Ok((latest, survivors));
+        };
+        let bytes = call(core, node, &ahead.address, RecoveryCall::LastState(envelope(core, node, ()))).await?;
+        let fetched = AppliedState::decode(&bytes.unwrap_or_default()).map_err(later)?;
+        survivors.entry(node).and_modify(|one| one.last = None);
+        if fetched.applied > latest.applied {
+            latest = fetched;
+        }
+    }
+}
+
+/// The first state of a new log, whose voters are survivors.
+fn first_of_new_log(latest: &AppliedState, state: Arc<State>) -> AppliedState {
+    let last = latest.applied.unwrap_or_default();
+    let applied = Some(LogId::new(CommittedLeaderId::new(last.leader_id.term + 1, 0), last.index + 1));
+    let voters = state.voters(&BTreeSet::new(), |_| true, |_| true).into_iter().map(|voter| voter.0).collect();
+    let nodes = state.members.iter().map(|(node, member)| (node.0, BasicNode::new(&member.addresses.peer)));
+    let membership = openraft::Membership::new(vec![voters], nodes.collect::<BTreeMap<_, _>>());
+    AppliedState { applied, membership: Membership::new(applied, membership), state }
+}
+
+pub(crate) async fn recover(
+    core: &SharedLog,
+    RecoveryRequest { who, clock, lost }: RecoveryRequest,
+) -> Result<Survey, Fault> {
+    let me = core.options.node;
+    let (latest, others) = find_survivors(core).await?;
+    let state = Arc::clone(&latest.state);
+    let living = state.members.keys().copied().filter(|node| state.has_living(*node));
+    let (survivors, silent): (BTreeSet<_>, _) = living.partition(|node| *node == me || others.contains_key(node));
+    let answers = |voter: &&u64| **voter == me.0 || others.contains_key(&NodeId(**voter));
+    let has_majority = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(answers).count() > voters.len();
+    if latest.membership.membership().get_joint_config().iter().all(has_majority) {
+        return Ok(Survey { state, silent, recovered: None });
+    }
+    if let Some((node, _)) = others.iter().find(|(_, one)| one.level < RECOVERY_LEVEL) {
+        return Err(Fault::invalid(format!("{node} runs a release without recovery. Nothing was changed; upgrade it")));
+    }
+    let own = core.leader().map(|_| me);
+    if let Some(node) = own.or_else(|| others.iter().find(|(_, one)| one.hears_leader).map(|(node, _)| *node)) {
+        return Err(later(format!("{node} still hears a leader of the epoch log")));
+    }
+    let first_survivor = survivors.first().copied().unwrap_or(me);
+    let entry = Entry::Recover { recovery: Recovery { log: random_id().map_err(later)?, survivors, clock } };
+    let mut recovered = State::clone(&state);
+    let applied =
+        tokio::task::spawn_blocking(move || recovered.apply(&entry.signed(who, wall_ms())).map(|_| recovered));
+    let recovered = Arc::new(applied.await.map_err(later)??);
+    if let Some(lost) = lost {
+        if lost != silent {
+            let text = "other members answer than when the plan was made. Nothing was changed; look at a new plan";
+            return Err(Fault::new(Reason::StalePlan, text));
+        }
+        let first = first_of_new_log(&latest, Arc::clone(&recovered));
+        if let Some(Survivor { address, .. }) = others.get(&first_survivor) {
+            let order = RecoveryCall::Begin(envelope(core, first_survivor, first.encode().map_err(later)?));
+            call(core, first_survivor, address, order).await?;
+        } else {
+            begin(core, first).await.map_err(later)?;
+        }
+    }
+    Ok(Survey { state, silent, recovered: Some(recovered) })
+}

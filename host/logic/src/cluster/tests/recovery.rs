@@ -1,0 +1,137 @@
+//! Tests the first state after a recovery, and how the cluster grows back from it.
+
+use super::change::{accept, apply, complete, hold_all};
+use super::losses::five;
+use super::regions::{add, add_as, ids, two_regions};
+use super::*;
+use crate::model::time::Hlc;
+
+const DEFAULT_ID: KeyspaceId = KeyspaceId(1);
+const SECOND: KeyspaceId = KeyspaceId(2);
+
+fn recover(survivors: &[u64]) -> Entry {
+    Entry::Recover { recovery: Recovery { log: 99, survivors: ids(survivors), clock: Hlc(500) } }
+}
+
+fn recovered(mut state: State, survivors: &[u64]) -> State {
+    apply(&mut state, &[recover(survivors)]);
+    state
+}
+
+fn complete_all(state: &mut State) {
+    while let Some(entry) = state.due() {
+        apply(state, &[entry]);
+        if state.dead_members().next().is_none() {
+            complete(state);
+            continue;
+        }
+        hold_all(state);
+        for node in Vec::from_iter(state.members.keys().copied()) {
+            let _ = state.apply(&Entry::Seen { change: state.changes, node });
+        }
+    }
+}
+
+fn copies(state: &State, id: KeyspaceId) -> (u8, u8, u8) {
+    let Copies { n, r, w } = state.keyspaces[&id].copies();
+    (n, r, w)
+}
+
+#[test]
+fn a_lone_survivor_serves_at_once_and_the_copies_return_with_each_new_member() {
+    let before = formed();
+    let mut state = recovered(before.clone(), &[2]);
+    assert_eq!((state.cluster, state.log_id(), state.level), (before.cluster, 99, RECOVERY_LEVEL));
+    assert_eq!((state.epoch, state.backups.clock_min), (Epoch(2_000_000), Hlc(500)));
+    assert_eq!((copies(&state, DEFAULT_ID), state.rebuilds.running(NodeId(2))), ((1, 1, 1), None));
+    assert_eq!((state.losses.open.len(), state.losses.quorum_lost_in(DEFAULT_ID)), (0, state.epoch));
+    assert!(state.has_given_up(NodeId(1), 101) && !state.has_given_up(NodeId(1), 7));
+    assert_eq!(state.clone().apply(&open(1, 12)), Err(Refusal::Removed { node: NodeId(1) }));
+    assert!(state.awaits_survivor(NodeId(2)));
+    for (node, expected) in [(2, (1, 1, 1)), (4, (2, 2, 2)), (5, (3, 2, 2))] {
+        assert_eq!(state.apply(&open(node, 77)), Ok(Applied::Opened(Incarnation(2_000_001))));
+        let _ = state.apply(&accept(node));
+        complete_all(&mut state);
+        assert_eq!(copies(&state, DEFAULT_ID), expected);
+    }
+    assert!(state.generation.copies.is_empty() && !state.awaits_survivor(NodeId(2)));
+    let again = recovered(state, &[4]);
+    assert_eq!((again.epoch, &again.generation.earlier_logs[..]), (Epoch(4_000_000), &[77, 99][..]));
+}
+
+#[test]
+fn surviving_owners_keep_their_keyspaces_and_merge_them_without_a_loss() {
+    let before = five();
+    let mut state = recovered(before.clone(), &[2, 5]);
+    for (partition, id) in before.partitions().flat_map(|partition| [(partition, DEFAULT_ID), (partition, SECOND)]) {
+        let mut survivors = before.owners_of(partition, id).old.to_vec();
+        survivors.retain(|owner| state.has_living(*owner));
+        assert!(state.owners_of(partition, id).old.starts_with(&survivors));
+        assert_eq!(state.losses.include((id, partition)), survivors.is_empty());
+        assert_eq!(state.whole_owners(partition, id).count(), 0);
+    }
+    let losses = state.losses.clone();
+    for node in [2, 5].map(NodeId) {
+        let change = RebuildChange::Fetched { node, id: 99, partitions: state.partitions().collect() };
+        apply(&mut state, &[Entry::Rebuild { change }]);
+    }
+    assert!(state.generation.merging.is_empty());
+    assert_eq!(state.losses, losses);
+}
+
+#[test]
+fn an_operator_who_sets_the_copies_ends_their_return() {
+    let mut state = recovered(formed(), &[2]);
+    let keyspace = state.keyspaces[&DEFAULT_ID].clone();
+    apply(&mut state, &[Entry::AlterKeyspace { keyspace: Keyspace { ttl_ms: 5_000, ..keyspace } }]);
+    check_refusal("K would stay 1", &state, &add("eu", &[]), Why::Invalid("lowered the number of copies"));
+    let keyspace = state.keyspaces[&DEFAULT_ID].clone();
+    apply(&mut state, &[Entry::AlterKeyspace { keyspace }, add("eu", &[])]);
+}
+
+#[test]
+fn the_last_region_gets_its_copies_back_and_then_a_second_region() {
+    check_refusal("a witness has no data", &two_regions(6), &recover(&[7]), Why::Invalid("owns any data"));
+    let mut state = recovered(two_regions(6), &[5]);
+    assert_eq!((state.regions.list.len(), state.regions.copies, copies(&state, SECOND)), (1, 1, (1, 1, 1)));
+    assert_eq!(Vec::from_iter(state.losses.open.keys()), [&DEFAULT_ID], "it was only in eu");
+    apply(&mut state, &Vec::from_iter((11..=15).map(|node| open(node, 1))));
+    check_refusal("K would stay 1", &state, &add("eu", &[11]), Why::Invalid("lowered the number of copies"));
+    for (entry, expected) in [(add("us", &[11, 12]), (3, 2, 2)), (add("eu", &[13, 14, 15]), (6, 2, 2))] {
+        apply(&mut state, &[entry]);
+        complete_all(&mut state);
+        assert_eq!(copies(&state, SECOND), expected);
+    }
+}
+
+#[test]
+fn lost_members_keep_their_places_in_one_of_several_regions_until_it_has_new_ones() {
+    let mut state = recovered(two_regions(6), &[1, 2, 4, 5]);
+    assert_eq!((copies(&state, SECOND), Vec::from_iter(state.dead_members())), ((6, 2, 2), [3, 6].map(NodeId).into()));
+    apply(&mut state, &[open(11, 1), open(12, 1), open(13, 1), add_as("tie", &[13], true, None)]);
+    for (entry, dead) in [(add("us", &[11]), 1), (add("eu", &[12]), 0)] {
+        apply(&mut state, &[entry]);
+        complete_all(&mut state);
+        assert_eq!(state.dead_members().count(), dead);
+    }
+}
+
+#[test]
+fn a_copy_gets_one_new_id_and_keeps_its_log() {
+    let mut state = State { level: LEVEL, ..formed() };
+    let timing = Timing { every_ms: 1_000, offset_ms: 0, keep: 1 };
+    let change = Box::new(BackupChange::SetSchedule { target: "far".into(), timing, at_ms: 1 });
+    let rename = |cluster| Entry::NewIdentity { original: 77, cluster };
+    apply(&mut state, &[Entry::Backup { change }, rename(5), rename(6)]);
+    assert_eq!((state.cluster, state.log_id(), state.backups.schedules.len()), (5, 77, 0));
+}
+
+/// Later releases must still read these bytes.
+#[test]
+fn the_stored_form_of_a_generation_stays_the_same() {
+    let generation: Generation = postcard::from_bytes(&[99, 1, 77, 9, 1, 3, 1, 5, 1, 2, 3, 2, 2, 3]).unwrap();
+    let Generation { earlier_logs, began, lost, merging, copies, region_copies, .. } = generation.clone();
+    assert_eq!((earlier_logs, began, lost, merging), (vec![77], Epoch(9), ids(&[3]), [PartitionId(5)].into()));
+    assert_eq!((copies[&SECOND], region_copies), (Copies::majority(3), 3));
+    assert_eq!(State { generation, ..State::default() }.log_id(), 99);
+}

@@ -1,0 +1,37 @@
+//! Warnings about the copies that a recovery has left.
+
+use mks_format::warning::{Code, Warning};
+use mks_logic::cluster::{Copies, Region, State};
+use mks_logic::model::id::KeyspaceId;
+
+/// One warning for the keyspaces that wait for members, and one for each region that does.
+pub fn lowered_copies(state: &State) -> Vec<Warning> {
+    let regions = state.regions.list.iter().filter(|region| region.keeps_data());
+    let of_regions = Vec::from_iter(regions.filter_map(|region| of_region(state, region)));
+    if of_regions.is_empty() { of_keyspaces(state).into_iter().collect() } else { of_regions }
+}
+
+fn of_region(state: &State, Region { id, name, .. }: &Region) -> Option<Warning> {
+    let members = state.regions.members_of(*id).filter(|node| state.has_living(*node)).count();
+    let copies = usize::from(state.generation.region_copies);
+    let text = format!("since the recovery, region {name:?} has members for only {members} of its {copies} copies");
+    let step = format!("Start new nodes there, then: mks region add {name} --nodes NODES --wait");
+    (members < copies).then(|| Warning { steps: vec![step], ..Code::CopiesLowered.warn(text, "mks region list") })
+}
+
+fn of_keyspaces(state: &State) -> Option<Warning> {
+    let lacks = |(id, goal): (&KeyspaceId, &Copies)| Some((goal.n, state.keyspaces.get(id)?));
+    let (goal, widest) = state.generation.copies.iter().filter_map(lacks).max_by_key(|(goal, _)| *goal)?;
+    let (name, n) = (&widest.name, widest.n);
+    let others = match state.generation.copies.len() - 1 {
+        0 => String::new(),
+        count => format!(", and {count} more lack copies too"),
+    };
+    let text = format!("since the recovery, keyspace {name:?} has {n} of its {goal} copies{others}");
+    let grow = match state.regions.exist() {
+        true => "Start new nodes in another place, then: mks region add NAME --nodes NODES --wait",
+        false => "Start nodes with new ids and empty data directories, then: mks node accept NODES --wait",
+    };
+    let steps = vec![grow.to_owned(), format!("Or keep the lower number: mks keyspace alter {name} --n {n}")];
+    Some(Warning { steps, ..Code::CopiesLowered.warn(text, "mks keyspace list") })
+}
