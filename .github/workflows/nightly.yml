@@ -110,6 +110,16 @@ jobs:
       - name: The property tests of the logic hold for new cases
         run: PROPTEST_RNG_SEED=$GITHUB_RUN_ID ./dev quick
 
+  chaos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: ./dev chaos --minutes 60
+
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

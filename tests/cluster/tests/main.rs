@@ -84,5 +84,6 @@ mod storage_shadow;
 mod tutorial;
 mod disasters;
 mod upgrades;
+mod chaos;
 mod uploaded_types;
 mod watches;

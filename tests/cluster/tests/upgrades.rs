@@ -31,7 +31,7 @@ fn rounds() -> usize {
     std::env::var("MKS_UPGRADE_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("MKS_UPGRADE_ROUNDS is a number"))
 }
 
-fn next_random(rng: &mut u64) -> u64 {
+pub(crate) fn next_random(rng: &mut u64) -> u64 {
     *rng ^= *rng << 13;
     *rng ^= *rng >> 7;
     *rng ^= *rng << 17;

@@ -1,0 +1,87 @@
+//! Two things at once: each round has an action of an operator and a fault, while clients use all kinds of keyspaces.
+
+mod model;
+mod world;
+
+use mks_client::Client;
+use mks_tests_cluster::Cluster;
+use model::Workload;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+use world::{Action, Fault, STEADY, World};
+
+const ACTIONS: [Action; 5] = [Action::Resize, Action::Replace, Action::Copies, Action::Backup, Action::Restore];
+const FAULTS: [Fault; 4] = [Fault::Kill, Fault::KillTwo, Fault::Pause, Fault::NewDisk];
+/// The id of a node is the last byte of its address.
+const IDS_MAX: u64 = 250;
+/// A shorter run ends before the caches are full.
+const LEVELLED_AFTER_ROUNDS: usize = 60;
+
+async fn round(world: &mut World, workload: &Workload) {
+    let action = world.pick(&ACTIONS);
+    // Two lost disks may lose acknowledged writes.
+    let fault = world.pick(&FAULTS[..FAULTS.len() - usize::from(action == Action::Replace)]);
+    let (offset_ms, duration_ms) = (world.pick(&[-3_000_i64, 0, 100, 500, 1_500]), world.pick(&[0, 1_000, 5_000]));
+    let arguments = world.prepare(action).await;
+    println!("`mks {arguments}`, and {fault:?} {offset_ms} ms after it");
+    let early = (offset_ms < 0).then(|| world.inject(fault));
+    let command = (offset_ms >= 0).then(|| world.shell.start(&arguments));
+    sleep(Duration::from_millis(offset_ms.unsigned_abs())).await;
+    let victims = early.unwrap_or_else(|| world.inject(fault));
+    let command = command.unwrap_or_else(|| world.shell.start(&arguments));
+
+    let before = workload.passes();
+    let is_honest = async |_: &Cluster| workload.has_succeeded_since(&before) || world.doctor()["state"] == "critical";
+    world.cluster.eventually("requests succeed, or `mks doctor` is critical", is_honest).await;
+    sleep(Duration::from_millis(duration_ms)).await;
+    world.heal(fault, &victims).await;
+
+    let has_succeeded = command.succeeds(&world.cluster).await;
+    world.complete(action, &arguments, has_succeeded).await;
+    world.wait_healthy().await;
+    let before = workload.passes();
+    world.cluster.eventually("requests succeed", async |_| workload.has_succeeded_since(&before)).await;
+}
+
+/// The resident pages and the file descriptors of a process.
+fn usage(pid: u32) -> [usize; 2] {
+    let memory = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
+    [memory.split(' ').nth(1).unwrap().parse().unwrap(), std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()]
+}
+
+/// Runs rounds on one cluster while `goes_on` allows another, given the number of the past ones.
+async fn run(seed: u64, goes_on: impl Fn(usize) -> bool) {
+    println!("seed {seed}");
+    let mut world = World::start(seed).await;
+    let client = Client::connect([&world.shell.addresses]).await.unwrap();
+    let workload = Workload::start(&client.with_deadline(Duration::from_secs(5)));
+    let mut usages = Vec::new();
+    while goes_on(usages.len()) && world.last_id < IDS_MAX {
+        round(&mut world, &workload).await;
+        let [pages, descriptors] = usage(world.cluster.node(STEADY).pid());
+        usages.push([pages, descriptors]);
+        println!("round {}: node {STEADY} has {pages} resident pages and {descriptors} descriptors", usages.len());
+    }
+    if usages.len() >= LEVELLED_AFTER_ROUNDS {
+        let (early, late) = usages.split_at(usages.len() / 2);
+        for (index, name) in ["resident pages", "descriptors"].iter().enumerate() {
+            let [early, late] = [early, late].map(|half| half.iter().map(|usage| usage[index]).max().unwrap());
+            assert!(late <= early + early / 4, "{name}: up to {early} in the first half, and {late} in the second");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_and_diagnoses_are_right_with_a_fixed_seed() {
+    run(1, |rounds| rounds < 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs for the time that `./dev chaos` gives it"]
+async fn search() {
+    let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
+    let end = Instant::now() + Duration::from_secs(60 * setting("CHAOS_MINUTES").unwrap_or(0));
+    for seed in (setting("CHAOS_SEED").unwrap_or(1)..).take_while(|_| Instant::now() < end) {
+        run(seed, |_| Instant::now() < end).await;
+    }
+}

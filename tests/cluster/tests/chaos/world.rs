@@ -1,0 +1,186 @@
+//! The cluster of a run, with the actions of its operator and its faults.
+
+use super::model::KEYSPACES;
+use crate::backups::Shell;
+use crate::inspectors::wait_latest_level;
+use crate::upgrades::next_random;
+use mks_tests_cluster::{Cluster, NodeSetup};
+use serde_json::Value;
+
+/// This node never fails. It gets the commands, and shows whether a process leaks.
+pub(super) const STEADY: u64 = 3;
+/// The exit code of a node that its cluster has removed.
+const REMOVED: i32 = 7;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    /// Grows three members to four, or shrinks four to three.
+    Resize,
+    /// Replaces a killed member, which returns afterwards.
+    Replace,
+    /// Changes N of a keyspace between two and three.
+    Copies,
+    Backup,
+    Restore,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Fault {
+    Kill,
+    KillTwo,
+    Pause,
+    NewDisk,
+}
+
+pub(super) struct World {
+    pub(super) cluster: Cluster,
+    pub(super) shell: Shell,
+    /// The members that are meant to run, apart from [`STEADY`].
+    others: Vec<u64>,
+    pub(super) last_id: u64,
+    /// The node that the current action removes.
+    leaving: Option<u64>,
+    /// The value of the key `marker` in the last backup.
+    marker: u64,
+    rng: u64,
+}
+
+impl World {
+    pub(super) async fn start(seed: u64) -> Self {
+        let (mut cluster, mut shell) = (Cluster::of(3), Shell::new());
+        wait_latest_level(&cluster).await;
+        cluster.reconfigure(1, &NodeSetup::joiner(&[STEADY]));
+        cluster.reconfigure(2, &NodeSetup::joiner(&[STEADY]));
+        shell.addresses = cluster.node(STEADY).client_address().to_string();
+        for (name, flags) in KEYSPACES {
+            shell.succeeds(&format!("mks keyspace create {name} {flags}"));
+        }
+        cluster.wait_same_epoch().await;
+        shell.succeeds("mks put marker 0; mks backup create $REPO");
+        let rng = (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) | 1;
+        Self { cluster, shell, others: vec![1, 2], last_id: 3, leaving: None, marker: 0, rng }
+    }
+
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[(next_random(&mut self.rng) >> 32) as usize % choices.len()]
+    }
+
+    fn take_other(&mut self) -> u64 {
+        let id = self.pick(&self.others.clone());
+        self.others.retain(|other| *other != id);
+        id
+    }
+
+    /// The report of `mks doctor`, or null if the command has none.
+    pub(super) fn doctor(&self) -> Value {
+        let report = self.shell.run("mks --json doctor").stdout;
+        serde_json::Deserializer::from_slice(&report).into_iter().next().and_then(Result::ok).unwrap_or_default()
+    }
+
+    async fn is_member(&self, id: u64) -> Option<bool> {
+        Some(self.cluster.node(STEADY).client().members().await.ok()?.iter().any(|member| member.node == id))
+    }
+
+    async fn start_new_node(&mut self) -> u64 {
+        self.last_id += 1;
+        self.cluster.add(self.last_id, &NodeSetup::joiner(&[STEADY])).start();
+        self.cluster.eventually("a node has joined", async |_| self.is_member(self.last_id).await == Some(true)).await;
+        self.others.push(self.last_id);
+        self.last_id
+    }
+
+    /// Prepares an action, and returns the arguments of its command. That may be repeated.
+    pub(super) async fn prepare(&mut self, action: Action) -> String {
+        match action {
+            Action::Resize if self.others.len() == 2 => format!("node accept {} --wait", self.start_new_node().await),
+            Action::Resize => {
+                let id = self.take_other();
+                format!("node leave {} --wait", self.leaving.insert(id))
+            }
+            Action::Replace => {
+                let dead = self.take_other();
+                self.cluster.node_mut(*self.leaving.insert(dead)).kill();
+                self.cluster.wait_down(dead, &[&self.others[..], &[STEADY]].concat()).await;
+                format!("node replace {dead} --by {} --wait", self.start_new_node().await)
+            }
+            Action::Copies => {
+                let name = self.pick(&["plain", "siblings", "ruled", "counters"]);
+                let n = if self.shell.json(&format!("keyspace show {name}"))["n"] == 3 { 2 } else { 3 };
+                format!("keyspace alter {name} --n {n} --wait")
+            }
+            Action::Backup => {
+                self.marker += 1;
+                self.shell.succeeds(&format!("mks put marker {}", self.marker));
+                "backup create $REPO".into()
+            }
+            Action::Restore => "restore latest $REPO --keyspace default --as restored --over".into(),
+        }
+    }
+
+    /// Repeats the command of an action unless it `has_succeeded`, as an operator would, and checks its result.
+    pub(super) async fn complete(&mut self, action: Action, arguments: &str, has_succeeded: bool) {
+        let repeat = |arguments: &str| {
+            let output = self.shell.run(&format!("mks {arguments}"));
+            println!("  mks {arguments}: exit code {}: {}", output.status, output.stderr.trim());
+            output.status == 0
+        };
+        let is_done = async |_: &Cluster| match self.leaving {
+            Some(id) => self.is_member(id).await == Some(false) || repeat(arguments),
+            None => has_succeeded || repeat(arguments),
+        };
+        self.cluster.eventually("the action is complete", is_done).await;
+        if action == Action::Backup {
+            let restores = async |_: &Cluster| repeat("restore latest $REPO --keyspace default --as restored --over");
+            self.cluster.eventually("the last backup restores", restores).await;
+        }
+        if matches!(action, Action::Backup | Action::Restore) {
+            assert_eq!(self.shell.succeeds("mks get marker -k restored"), self.marker.to_string());
+            self.shell.succeeds("mks keyspace drop restored --yes");
+        }
+        if let Some(id) = self.leaving.take() {
+            let node = self.cluster.node_mut(id);
+            if action == Action::Replace {
+                node.start();
+            }
+            assert_eq!(node.wait_exit().code(), Some(if action == Action::Replace { REMOVED } else { 0 }));
+            std::fs::remove_dir_all(node.data_dir()).unwrap();
+        }
+    }
+
+    /// Returns the nodes that the fault has hit.
+    pub(super) fn inject(&mut self, fault: Fault) -> Vec<u64> {
+        let victims = Vec::from_iter((0..=usize::from(fault == Fault::KillTwo)).map(|_| self.take_other()));
+        self.others.extend(&victims);
+        for id in &victims {
+            let node = self.cluster.node_mut(*id);
+            match fault {
+                Fault::Pause => node.signal("STOP"),
+                Fault::Kill | Fault::KillTwo | Fault::NewDisk => node.kill(),
+            }
+        }
+        victims
+    }
+
+    pub(super) async fn heal(&mut self, fault: Fault, victims: &[u64]) {
+        for id in victims {
+            if fault == Fault::NewDisk {
+                std::fs::remove_dir_all(self.cluster.node(*id).data_dir()).unwrap();
+                let is_allowed = async |_: &Cluster| self.shell.run(&format!("mks node rebuild {id}")).status == 0;
+                self.cluster.eventually("the node may return with a new disk", is_allowed).await;
+            }
+            let node = self.cluster.node_mut(*id);
+            if fault == Fault::Pause { node.signal("CONT") } else { node.start() }
+        }
+    }
+
+    /// Waits until all members serve, and `mks doctor` has no warning that the test has caused.
+    pub(super) async fn wait_healthy(&mut self) {
+        self.others.iter().for_each(|id| self.cluster.node_mut(*id).wait_ready());
+        let is_healthy = async |_: &Cluster| {
+            let report = self.doctor();
+            let has_warning = ["NODE_DOWN", "REBUILD"].iter().any(|code| report["warnings"].to_string().contains(code));
+            report["state"].as_str().is_some_and(|state| state != "critical") && !has_warning
+        };
+        self.cluster.eventually("the cluster is healthy", is_healthy).await;
+    }
+}
