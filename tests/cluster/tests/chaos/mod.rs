@@ -18,6 +18,7 @@ const IDS_MAX: u64 = 250;
 const LEVELLED_AFTER_ROUNDS: usize = 60;
 
 async fn round(world: &mut World, workload: &Workload) {
+    world.wake_replaced();
     let action = world.pick(&ACTIONS);
     // Two lost disks may lose acknowledged writes.
     let fault = world.pick(&FAULTS[..FAULTS.len() - usize::from(action == Action::Replace)]);

@@ -6,17 +6,20 @@ use crate::inspectors::wait_latest_level;
 use crate::upgrades::next_random;
 use mks_tests_cluster::{Cluster, NodeSetup};
 use serde_json::Value;
+use std::time::{Duration, Instant};
 
 /// This node never fails. It gets the commands, and shows whether a process leaks.
 pub(super) const STEADY: u64 = 3;
 /// The exit code of a node that its cluster has removed.
 const REMOVED: i32 = 7;
+/// After this time, the leader no longer tells a replaced node of its removal.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(40);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Action {
     /// Grows three members to four, or shrinks four to three.
     Resize,
-    /// Replaces a killed member, which returns afterwards.
+    /// Replaces a killed or paused member, which returns some rounds later.
     Replace,
     /// Changes N of a keyspace between two and three.
     Copies,
@@ -40,6 +43,8 @@ pub(super) struct World {
     pub(super) last_id: u64,
     /// The node that the current action removes.
     leaving: Option<u64>,
+    /// The replaced nodes that have not returned yet, with the time of their removal.
+    replaced: Vec<(u64, Instant)>,
     /// The value of the key `marker` in the last backup.
     marker: u64,
     rng: u64,
@@ -58,7 +63,7 @@ impl World {
         cluster.wait_same_epoch().await;
         shell.succeeds("mks put marker 0; mks backup create $REPO");
         let rng = (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) | 1;
-        Self { cluster, shell, others: vec![1, 2], last_id: 3, leaving: None, marker: 0, rng }
+        Self { cluster, shell, others: vec![1, 2], last_id: 3, leaving: None, replaced: Vec::new(), marker: 0, rng }
     }
 
     pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -99,7 +104,13 @@ impl World {
             }
             Action::Replace => {
                 let dead = self.take_other();
-                self.cluster.node_mut(*self.leaving.insert(dead)).kill();
+                let is_paused = self.pick(&[false, true]);
+                let node = self.cluster.node_mut(*self.leaving.insert(dead));
+                if is_paused {
+                    node.signal("STOP")
+                } else {
+                    node.kill()
+                }
                 self.cluster.wait_down(dead, &[&self.others[..], &[STEADY]].concat()).await;
                 format!("node replace {dead} --by {} --wait", self.start_new_node().await)
             }
@@ -137,13 +148,30 @@ impl World {
             assert_eq!(self.shell.succeeds("mks get marker -k restored"), self.marker.to_string());
             self.shell.succeeds("mks keyspace drop restored --yes");
         }
-        if let Some(id) = self.leaving.take() {
+        match self.leaving.take() {
+            Some(id) if action == Action::Replace => self.replaced.push((id, Instant::now())),
+            Some(id) => self.assert_ends(id, 0),
+            None => {}
+        }
+    }
+
+    fn assert_ends(&mut self, id: u64, code: i32) {
+        let node = self.cluster.node_mut(id);
+        assert_eq!(node.wait_exit().code(), Some(code), "node {id}");
+        std::fs::remove_dir_all(node.data_dir()).unwrap();
+    }
+
+    /// Lets the nodes return that were replaced long ago. They must end.
+    pub(super) fn wake_replaced(&mut self) {
+        for (id, _) in Vec::from_iter(self.replaced.extract_if(.., |(_, since)| since.elapsed() > FORGOTTEN_AFTER)) {
+            println!("the replaced node {id} returns");
             let node = self.cluster.node_mut(id);
-            if action == Action::Replace {
-                node.start();
+            if node.running() {
+                node.signal("CONT")
+            } else {
+                node.start()
             }
-            assert_eq!(node.wait_exit().code(), Some(if action == Action::Replace { REMOVED } else { 0 }));
-            std::fs::remove_dir_all(node.data_dir()).unwrap();
+            self.assert_ends(id, REMOVED);
         }
     }
 
