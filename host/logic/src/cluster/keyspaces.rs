@@ -129,7 +129,7 @@ impl State {
         let earlier_plugin = known.resolver_hash;
         let mut keyspace = self.with_quarantine_flag(keyspace);
         keyspace.set_copies(has);
-        // An operator who chooses a number of copies, also the present one, no longer wants that from before a recovery.
+        // An operator who chooses the copies, also the present ones, no longer wants those from before a recovery.
         if self.copies_wanted(id) != Some(wanted) || keyspace == self.keyspaces[&id] {
             self.generation.copies.remove(&id);
         }
