@@ -22,7 +22,7 @@ async fn round(world: &mut World, workload: &Workload) {
     let action = world.pick(&ACTIONS);
     // Two lost disks may lose acknowledged writes.
     let fault = world.pick(&FAULTS[..FAULTS.len() - usize::from(action == Action::Replace)]);
-    let (offset_ms, duration_ms) = (world.pick(&[-3_000_i64, 0, 100, 500, 1_500]), world.pick(&[0, 1_000, 5_000]));
+    let (offset_ms, duration_ms) = (world.pick(&[-3_000_i64, 0, 100, 500, 1_500]), world.pick(&[0, 3_000, 6_000]));
     let arguments = world.prepare(action).await;
     println!("`mks {arguments}`, and {fault:?} {offset_ms} ms after it");
     let early = (offset_ms < 0).then(|| world.inject(fault));
@@ -31,10 +31,14 @@ async fn round(world: &mut World, workload: &Workload) {
     let victims = early.unwrap_or_else(|| world.inject(fault));
     let command = command.unwrap_or_else(|| world.shell.start(&arguments));
 
-    let before = workload.passes();
-    let is_honest = async |_: &Cluster| workload.has_succeeded_since(&before) || world.doctor()["state"] == "critical";
-    world.cluster.eventually("requests succeed, or `mks doctor` is critical", is_honest).await;
-    sleep(Duration::from_millis(duration_ms)).await;
+    // The second check sees the state after an election, and after the first steps of the action.
+    for pause_ms in [0, duration_ms] {
+        sleep(Duration::from_millis(pause_ms)).await;
+        let before = workload.passes();
+        let is_honest =
+            async |_: &Cluster| workload.has_succeeded_since(&before) || world.doctor()["state"] == "critical";
+        world.cluster.eventually("requests succeed, or `mks doctor` is critical", is_honest).await;
+    }
     world.heal(fault, &victims).await;
 
     let has_succeeded = command.succeeds(&world.cluster).await;
