@@ -22,6 +22,8 @@ const SURVEY_WAIT: Duration = Duration::from_secs(30);
 const LEADER_WAIT: Duration = Duration::from_secs(15);
 /// The command gives up after this time without progress. A node with a large store needs minutes for a restart.
 const PROGRESS_WAIT: Duration = Duration::from_secs(600);
+/// Without a terminal, the command prints its progress this often.
+const REMARK_PERIOD: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// `mks recover`
@@ -43,14 +45,16 @@ pub(crate) async fn recover(client: &Client, args: &RecoverArgs, output: &Output
     let pause_after = |error: &Error| (error.reason() == "BUSY" && begun.elapsed() < LEADER_WAIT).then_some(PAUSE);
     let plan = retry(async || call(client, RecoverRequest::default()).await, pause_after).await?;
     let plan = plan.context("this node runs a release without recovery. Nothing was changed; upgrade the survivors")?;
-    let is_repeat = plan.first_epoch > 0 && plan.silent.is_empty();
+    let is_repeat = plan.first_epoch > 0 && (plan.silent.is_empty() || plan.merging > 0);
     if !plan.is_needed && !is_repeat && !args.new_identity {
         return Err(Failure::Local(anyhow!(
             "a majority of the voters answers, so there is nothing to recover. Nothing was changed; `mks doctor` says \
              how to replace lost nodes"
         )));
     }
-    let mut cluster = client.status().await?.cluster;
+    // The node may be restarting, if another operator runs this command too.
+    let pause_after = |error: &Error| (error.is_transient() && begun.elapsed() < 2 * LEADER_WAIT).then_some(PAUSE);
+    let mut cluster = retry(async || client.status().await, pause_after).await?.cluster;
     let (text, mut json) = (plan_text(&plan, args.new_identity.then_some(&cluster)), plan_json(&plan));
     if args.plan {
         return output.result(&json, |_| format!("{text}\nNothing was changed"));
@@ -61,7 +65,7 @@ pub(crate) async fn recover(client: &Client, args: &RecoverArgs, output: &Output
     if plan.is_needed {
         begin(client, &plan).await?;
     }
-    wait(client, output).await?;
+    wait(client, if plan.is_needed { &plan.silent } else { &[] }, output).await?;
     if args.new_identity {
         let ask = |mut admin: AdminClient<Channel>| {
             let request = with_author(NewIdentityRequest { cluster: cluster.clone() });
@@ -118,11 +122,16 @@ async fn begin(client: &Client, plan: &RecoverResponse) -> Result<(), Failure> {
     }
 }
 
-/// What the recovery still waits for, if anything.
-async fn pending(client: &Client) -> Option<String> {
+/// What the recovery still waits for, if anything. `lost` are the nodes that it gives up.
+async fn pending(client: &Client, lost: &[u64]) -> Option<String> {
     let restarts = || Some("the survivors restart".to_owned());
-    let Ok(Some(now)) = call(client, RecoverRequest::default()).await else { return restarts() };
+    let Ok(Some(mut now)) = call(client, RecoverRequest::default()).await else { return restarts() };
+    now.silent.retain(|node| !lost.contains(node));
     match now {
+        RecoverResponse { silent, is_needed, merging, .. } if !silent.is_empty() && (is_needed || merging > 0) => {
+            let remedy = if is_needed { "repeat this command" } else { "run `mks node replace`" };
+            Some(format!("no answer from {}. Without a way to start that again, {remedy}", nodes(&silent)))
+        }
         RecoverResponse { is_needed: true, .. } => restarts(),
         RecoverResponse { restarting, .. } if !restarting.is_empty() => {
             Some(format!("waiting for {}", nodes(&restarting)))
@@ -135,14 +144,16 @@ async fn pending(client: &Client) -> Option<String> {
     }
 }
 
-async fn wait(client: &Client, output: &Output) -> Result<(), Failure> {
+async fn wait(client: &Client, lost: &[u64], output: &Output) -> Result<(), Failure> {
     let (bar, mut last, mut since) = (spinner("recovering"), String::new(), Instant::now());
-    while let Some(step) = pending(client).await {
+    let mut remarked = Instant::now();
+    while let Some(step) = pending(client, lost).await {
+        bar.set_message(step.clone());
+        if bar.is_hidden() && !output.is_json() && remarked.elapsed() > REMARK_PERIOD {
+            output.remark(&step);
+            remarked = Instant::now();
+        }
         if step != last {
-            bar.set_message(step.clone());
-            if bar.is_hidden() && !output.is_json() && since.elapsed() > SURVEY_WAIT / 3 {
-                output.remark(&step);
-            }
             (last, since) = (step, Instant::now());
         } else if since.elapsed() > PROGRESS_WAIT {
             let advice = "The recovery goes on; look at `mks doctor`, or repeat the command";
@@ -189,12 +200,12 @@ fn plan_text(plan: &RecoverResponse, copy_of: Option<&String>) -> String {
         lines.push(rows.to_string());
         lines.extend(plan.notes.iter().cloned());
     } else if copy_of.is_none() {
-        lines.push(format!("The cluster was recovered in epoch {}, and all its members answer", plan.first_epoch));
+        lines.push(format!("The cluster was recovered in epoch {}", plan.first_epoch));
     }
     lines.extend(copy_of.map(|cluster| {
         format!(
-            "This copy of cluster {cluster} then gets a new id, and loses its schedules. It can't add to the repositories \
-             of the original, and users must log in again"
+            "This copy of cluster {cluster} then gets a new id, and loses its schedules. It can't add to the \
+             repositories of the original, users must log in again, and a lowered N stays"
         )
     }));
     lines.join("\n")

@@ -111,7 +111,8 @@ impl Session {
         home: RegionId,
     ) -> SessionQuorum {
         let evicted_are_everywhere = u64::from(self.evicted) << EVICTED_SHIFT <= state.watermark(partition).clock.0;
-        let knows_key = key.is_some_and(|key| evicted_are_everywhere || self.latest(key).is_some());
+        let knows_key =
+            key.is_some_and(|key| self.latest(key).map_or(evicted_are_everywhere, |it| survives(state, it)));
         if knows_key && last_write_wins(state, keyspace) {
             return SessionQuorum { quorum: asked, needs_all_regions: false };
         }
@@ -132,7 +133,7 @@ impl Session {
     /// The timestamp that a read of `key` must find. Zero unless the latest version is the value.
     #[must_use]
     pub fn timestamp_min(&self, state: &State, key: &Key) -> Hlc {
-        self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
+        self.latest(key).filter(|it| last_write_wins(state, key.keyspace) && survives(state, *it)).unwrap_or(Hlc::ZERO)
     }
 
     /// Encodes the client's session token, in at most 198 bytes.
@@ -166,6 +167,11 @@ impl Session {
     }
 }
 
+/// False if a recovery may have lost the write with this timestamp. A read would wait for it in vain.
+fn survives(state: &State, written: Hlc) -> bool {
+    state.generation.clock == Hlc::ZERO || written > state.generation.clock
+}
+
 fn last_write_wins(state: &State, keyspace: KeyspaceId) -> bool {
     state.keyspaces.get(&keyspace).is_some_and(|keyspace| keyspace.is_last_write_wins())
 }
@@ -179,6 +185,16 @@ mod tests {
     fn quorum(session: &Session, state: &State, key: &Key) -> Option<u8> {
         let place = (key.keyspace, key.place(PARTITION_BITS).partition);
         session.read_quorum(state, place, Some(key), Some(1), RegionId::NONE).quorum
+    }
+
+    #[test]
+    fn a_read_waits_for_no_write_from_before_a_recovery() {
+        let (mut state, mut session) = (formed(3, (3, 1, 2)), Session::default());
+        state.generation.clock = Hlc(7);
+        for (written, expected) in [(7, (Some(2), Hlc::ZERO)), (8, (Some(1), Hlc(8)))] {
+            session.wrote(&key("k"), Hlc(written));
+            assert_eq!((quorum(&session, &state, &key("k")), session.timestamp_min(&state, &key("k"))), expected);
+        }
     }
 
     #[test]

@@ -105,6 +105,8 @@ impl State {
             return Err(Refusal::Removed { node });
         }
         let forming = self.ring.is_none();
+        // The old epoch log may have admitted later processes of a survivor, which this state does not know.
+        let is_survivor = self.awaits_survivor(node);
         let Some(known) = self.members.get_mut(&node) else {
             if self.members.len() >= MEMBERS_MAX {
                 return Err(Refusal::Invalid(format!("the cluster has {MEMBERS_MAX} nodes, which is the limit")));
@@ -126,7 +128,7 @@ impl State {
         }
         member.incarnation = known.incarnation;
         if known.boot_id != member.boot_id {
-            if !boot_ids.is_up_to_date(known.boot_id, drained) {
+            if !is_survivor && !boot_ids.is_up_to_date(known.boot_id, drained) {
                 return Err(Refusal::RolledBack { node });
             }
             member.incarnation.0 += 1;

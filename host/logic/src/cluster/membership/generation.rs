@@ -3,6 +3,7 @@
 use crate::cluster::ring::REGION_WIDTH_MAX;
 use crate::cluster::{Applied, Copies, RECOVERY_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::model::time::Hlc;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
@@ -18,12 +19,15 @@ pub struct Generation {
     pub began: Epoch,
     /// The members that recoveries have given up.
     pub lost: BTreeSet<NodeId>,
-    /// The partitions whose owners are in doubt only because they have not merged their copies yet.
-    pub merging: BTreeSet<PartitionId>,
+    /// The partitions whose owners are in doubt only because they have not merged their copies yet, each with the
+    /// survivors that had a copy.
+    pub merging: BTreeMap<PartitionId, BTreeSet<NodeId>>,
     /// The N, R and W to which keyspaces return when there are enough members.
     pub copies: BTreeMap<KeyspaceId, Copies>,
     /// The K to which the regions return.
     pub region_copies: u8,
+    /// Writes with a timestamp up to this one may be lost.
+    pub clock: Hlc,
 }
 
 impl State {
@@ -46,6 +50,16 @@ impl State {
         let of_member = self.members.get(&node).map(|member| member.directory);
         let known = of_member.or_else(|| self.removed.get(&node).map(|removed| removed.directory));
         self.generation.lost.contains(&node) && known == Some(directory)
+    }
+
+    /// Whether a survivor is dead in the state `then`, before the other owners have merged its copy of `partition`.
+    pub(super) fn loses_unmerged(&self, then: &Self, partition: PartitionId) -> bool {
+        self.unmerged(partition).any(|node| self.has_living(node) && !then.has_living(node))
+    }
+
+    /// The survivors whose copy of `partition` may still be the only one.
+    pub(super) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
+        self.generation.merging.get(&partition).into_iter().flatten().copied()
     }
 
     /// The N, R and W closest to `goal` that the present members can serve.
@@ -71,7 +85,7 @@ impl State {
         let rebuilds = &self.rebuilds;
         self.generation
             .merging
-            .retain(|partition| rebuilds.latest.keys().any(|node| rebuilds.doubts(*node, *partition)));
+            .retain(|partition, _| rebuilds.latest.keys().any(|node| rebuilds.doubts(*node, *partition)));
         if let Some(region) = self.regions.list.iter().find(|region| region.keeps_data() && self.lacks_region_copies())
         {
             let copies = self.candidates_in(region.id).len().min(self.generation.region_copies.into()) as u8;

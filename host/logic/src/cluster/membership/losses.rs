@@ -99,7 +99,8 @@ impl State {
         for partition in self.partitions() {
             let owners = self.owners_of(partition, id);
             let holders = if can_return { owners.old } else { owners.read };
-            if is_gone(owners.read) && is_gone(holders) && (is_hit(owners.read) || is_hit(holders)) {
+            let has_no_owners = is_gone(owners.read) && is_gone(holders) && (is_hit(owners.read) || is_hit(holders));
+            if has_no_owners || self.unmerged(partition).any(|node| died.contains(&node)) {
                 toll.partitions.push(partition);
             }
             let mut tables = self.all_tables(partition, replication);

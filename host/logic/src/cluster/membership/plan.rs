@@ -75,12 +75,16 @@ impl State {
         owners.read.iter().chain(owners.old).any(|owner| then.has_living(*owner))
     }
 
+    /// Whether the members that are dead only in the state `then` may have had the last copy of a partition.
+    pub(super) fn loses_partition(&self, then: &Self, partition: PartitionId, id: KeyspaceId) -> bool {
+        self.keeps_owner(self, partition, id) && !self.keeps_owner(then, partition, id)
+            || self.loses_unmerged(then, partition)
+    }
+
     /// Computes [`Plan::lost`] for a request that leads to the state `then`.
     pub(super) fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
         let count = |id: KeyspaceId| {
-            let is_lost = |partition: &PartitionId| {
-                !self.keeps_owner(then, *partition, id) && self.keeps_owner(self, *partition, id)
-            };
+            let is_lost = |partition: &PartitionId| self.loses_partition(then, *partition, id);
             self.partitions().filter(is_lost).count() as u32
         };
         self.keyspaces.keys().map(|id| (*id, count(*id))).filter(|(_, count)| *count > 0).collect()

@@ -67,12 +67,14 @@ impl State {
         let began = Epoch((highest / GENERATION_STEP + 2) * GENERATION_STEP);
         let region_copies = self.generation.region_copies.max(self.regions.copies);
         let earlier_logs = [&self.generation.earlier_logs[..], &[self.log_id()]].concat();
-        self.generation = Generation { log: *log, earlier_logs, began, region_copies, ..self.generation.clone() };
+        let clock = self.generation.clock.max(*clock);
+        self.generation =
+            Generation { log: *log, earlier_logs, began, region_copies, clock, ..self.generation.clone() };
         // The removals belong to the epoch before the first one, as in any other change.
         self.epoch = Epoch(began.0 - 1);
         self.level = self.level.max(RECOVERY_LEVEL);
         self.access.revision += GENERATION_STEP * u64::from(self.access.revision > 0);
-        self.backups.clock_min = self.backups.clock_min.max(*clock);
+        self.backups.clock_min = self.backups.clock_min.max(clock);
         // The lost members may have had the only copies of what is restored so far.
         self.backups.restores.values_mut().for_each(|restore| restore.done = 0);
         for (node, member) in &mut self.members {
@@ -156,10 +158,19 @@ impl State {
             self.generation.copies.entry(id).or_insert(goal);
             let fitted = self.fitted_copies(id, if then.n > now.n { then } else { now });
             self.keyspaces.entry(id).and_modify(|keyspace| keyspace.set_copies(fitted));
-            let is_lost =
-                |one: &PartitionId| before.keeps_owner(before, *one, id) && !before.keeps_owner(self, *one, id);
+            let is_lost = |one: &PartitionId| {
+                let is_whole = |owner: NodeId| self.has_living(owner) && !before.is_damaged(owner, *one);
+                let owners = before.owners_of(*one, id);
+                let has_whole_owner = owners.read.iter().chain(owners.old).copied().any(is_whole);
+                before.loses_partition(self, *one, id) || before.keeps_owner(self, *one, id) && !has_whole_owner
+            };
             self.record_loss(id, &Vec::from_iter(before.partitions().filter(is_lost)), None);
         }
+    }
+
+    /// Whether `owner` is in doubt for another reason than the merge of an earlier recovery.
+    fn is_damaged(&self, owner: NodeId, partition: PartitionId) -> bool {
+        self.rebuilds.doubts(owner, partition) && !self.generation.merging.contains_key(&partition)
     }
 
     /// Lets the owners of each partition that has changed merge their copies, before they count in its quorums.
@@ -175,8 +186,11 @@ impl State {
             self.gc.unconfirm(partition, holders);
             if living.len() > 1 {
                 living.iter().for_each(|owner| _ = doubts.entry(*owner).or_default().insert(partition));
-                let is_damaged = |owner: &NodeId| before.rebuilds.doubts(*owner, partition);
-                self.generation.merging.extend((!living.iter().any(is_damaged)).then_some(partition));
+                if !living.iter().any(|owner| before.is_damaged(*owner, partition)) {
+                    let mut sources = before.all_owners(partition, before.widest());
+                    sources.retain(|owner| self.has_living(*owner));
+                    self.generation.merging.entry(partition).or_insert_with(|| sources.into_iter().collect());
+                }
             }
         }
         for (node, mut waits) in doubts {
@@ -195,6 +209,7 @@ impl State {
         let lost = |owners: &[NodeId]| owners.iter().filter(|owner| !then.has_living(**owner)).count();
         let has_lost_quorum = |partition: &PartitionId| {
             self.all_tables(*partition, replication).any(|tables| lost(tables.old) >= tables.now.w.into())
+                || self.loses_unmerged(then, *partition)
         };
         self.partitions().filter(has_lost_quorum).count()
     }

@@ -15,7 +15,7 @@ pub(super) fn leave(node: u64, dead: bool) -> Entry {
     request(ChangeRequest::Leave { node: NodeId(node), dead })
 }
 
-fn replace(gone: u64, by: u64, dead: bool) -> Entry {
+pub(super) fn replace(gone: u64, by: u64, dead: bool) -> Entry {
     request(ChangeRequest::Replace { gone: NodeId(gone), by: NodeId(by), dead })
 }
 

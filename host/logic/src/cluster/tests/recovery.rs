@@ -1,6 +1,6 @@
 //! Tests the first state after a recovery, and how the cluster grows back from it.
 
-use super::change::{accept, apply, complete, hold_all};
+use super::change::{accept, apply, complete, hold_all, replace};
 use super::losses::five;
 use super::regions::{add, add_as, ids, two_regions};
 use super::*;
@@ -80,6 +80,38 @@ fn surviving_owners_keep_their_keyspaces_and_merge_them_without_a_loss() {
 }
 
 #[test]
+fn a_survivor_that_dies_before_the_merge_causes_a_loss() {
+    let before = five();
+    let merging = recovered(before.clone(), &[2, 5]);
+    let mut replaced = merging.clone();
+    apply(&mut replaced, &[open(6, 61), replace(5, 6, true)]);
+    for state in [recovered(merging, &[2]), replaced] {
+        for partition in before.partitions() {
+            let owners = before.owners_of(partition, DEFAULT_ID).old;
+            let is_lost = owners.contains(&NodeId(5)) || !owners.contains(&NodeId(2));
+            assert_eq!(state.losses.include((DEFAULT_ID, partition)), is_lost, "{owners:?}");
+        }
+    }
+}
+
+#[test]
+fn the_damage_of_the_last_owner_is_a_loss_at_once() {
+    let mut state = State { level: LEVEL, ..formed() };
+    let (began, waits) = (state.epoch, [PartitionId(1)].into());
+    state.rebuilds.latest.insert(NodeId(2), Rebuild { id: 1, began, receipts_lost_ms: 0, partitions: 1, waits });
+    assert_eq!(recovered(state, &[2]).losses.open[&DEFAULT_ID].partitions, [PartitionId(1)].into());
+}
+
+#[test]
+fn a_survivor_is_admitted_although_the_old_log_has_admitted_it_again() {
+    let mut entry = open(2, 24);
+    let Entry::Open { boot_ids, .. } = &mut entry else { unreachable!() };
+    (boot_ids.admitted, boot_ids.since) = (Some(23), vec![24]);
+    assert_eq!(formed().apply(&entry), Err(Refusal::RolledBack { node: NodeId(2) }));
+    apply(&mut recovered(formed(), &[2]), &[entry]);
+}
+
+#[test]
 fn an_operator_who_sets_the_copies_ends_their_return() {
     let mut state = recovered(formed(), &[2]);
     let keyspace = state.keyspaces[&DEFAULT_ID].clone();
@@ -129,9 +161,12 @@ fn a_copy_gets_one_new_id_and_keeps_its_log() {
 /// Later releases must still read these bytes.
 #[test]
 fn the_stored_form_of_a_generation_stays_the_same() {
-    let generation: Generation = postcard::from_bytes(&[99, 1, 77, 9, 1, 3, 1, 5, 1, 2, 3, 2, 2, 3]).unwrap();
+    let generation: Generation = postcard::from_bytes(&[99, 1, 77, 9, 1, 3, 1, 5, 1, 4, 1, 2, 3, 2, 2, 3, 8]).unwrap();
     let Generation { earlier_logs, began, lost, merging, copies, region_copies, .. } = generation.clone();
-    assert_eq!((earlier_logs, began, lost, merging), (vec![77], Epoch(9), ids(&[3]), [PartitionId(5)].into()));
-    assert_eq!((copies[&SECOND], region_copies), (Copies::majority(3), 3));
+    assert_eq!(
+        (earlier_logs, began, lost, merging),
+        (vec![77], Epoch(9), ids(&[3]), [(PartitionId(5), ids(&[4]))].into())
+    );
+    assert_eq!((copies[&SECOND], region_copies, generation.clock), (Copies::majority(3), 3, Hlc(8)));
     assert_eq!(State { generation, ..State::default() }.log_id(), 99);
 }

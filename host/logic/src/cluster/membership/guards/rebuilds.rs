@@ -226,7 +226,7 @@ impl State {
         let receipts_lost_ms = if is_partial { last.map_or(0, |last| last.receipts_lost_ms) } else { at_ms.max(1) };
         let rebuild =
             Rebuild { id: boot_id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
-        self.generation.merging.retain(|partition| !rebuild.waits.contains(partition));
+        self.generation.merging.retain(|partition, _| !rebuild.waits.contains(partition));
         self.rebuilds.latest.insert(node, rebuild);
         self.rebuilds.requested.remove(&node);
         self.rebuilds.turns.remove(&node);
@@ -241,7 +241,7 @@ impl State {
             return Err(Refusal::Order(format!("{node} rebuilds none of these partitions, or has reported them")));
         }
         for partition in due {
-            if !self.generation.merging.contains(&partition) {
+            if !self.generation.merging.contains_key(&partition) {
                 self.record_losses(node, partition);
             }
             self.rebuilds.latest.entry(node).and_modify(|rebuild| _ = rebuild.waits.remove(&partition));
