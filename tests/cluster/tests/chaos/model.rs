@@ -69,8 +69,8 @@ impl Model {
             return self.record(Some(value), outcome);
         }
         let outcome = self.record(None, client.delete(DeleteRequest { options, ..delete_request(key) }).await);
-        // A delete with an unknown outcome would excuse each later loss of this key.
-        if self.unknown.contains(&None) {
+        // A delete with an unknown outcome would excuse each later loss of this key. A key that still fails must stay.
+        if outcome.is_ok() && self.unknown.contains(&None) {
             *self = Self::new(number);
         }
         outcome
