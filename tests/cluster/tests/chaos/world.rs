@@ -145,6 +145,7 @@ impl World {
             self.cluster.eventually("the last backup restores", restores).await;
         }
         if matches!(action, Action::Backup | Action::Restore) {
+            self.wait_healthy().await;
             assert_eq!(self.shell.succeeds("mks get marker -k restored"), self.marker.to_string());
             self.shell.succeeds("mks keyspace drop restored --yes");
         }
