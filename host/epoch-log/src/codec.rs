@@ -15,7 +15,7 @@ const FORMAT: u8 = 7;
 const FORMAT_WITH_LEVEL: u8 = 8;
 /// Zeros that are appended to a cluster state before it is decoded. Fields that an older release did not write then
 /// decode as zero.
-const MISSING_FIELDS: [u8; 64] = [0; 64];
+const MISSING_FIELDS: [u8; 256] = [0; 256];
 
 /// Why a value could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
