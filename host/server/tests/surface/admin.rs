@@ -407,7 +407,8 @@ async fn a_change_of_n_is_planned_and_refused_if_the_plan_is_stale() {
     let stale = admin.alter_keyspace(ask(Some(plan.epoch - 1))).await.unwrap_err();
     assert_eq!(reason(&stale).1, "STALE_PLAN", "{stale:?}");
     let altered = admin.alter_keyspace(ask(Some(plan.epoch))).await.unwrap().into_inner();
-    assert_eq!((altered.next, altered.plan), (Some(next), None));
+    assert_eq!(plan.outages.len(), 1, "this node does not reach n3");
+    assert_eq!((altered.next, altered.plan.map(|plan| plan.outages)), (Some(next), Some(plan.outages)));
     let unknown = AlterKeyspaceRequest { keyspace: Some(named("missing")), ..Default::default() };
     assert_eq!(reason(&admin.plan_keyspace(unknown).await.unwrap_err()).1, "UNKNOWN_KEYSPACE");
 }
