@@ -95,7 +95,7 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         let sender = RecordSender::new(nodes, args.wait, args.rate, args.plan);
         let client = &nodes.any;
         let choices = &args.choices;
-        let region = args.keys.region.as_deref().unwrap_or_default();
+        let region = args.keys.only_region.as_deref().unwrap_or_default();
         KeyRestore { repository, manifest, is_named, client, sender, choices, region, is_plan: args.plan, output }
             .run(&args.keys)
             .await

@@ -53,7 +53,7 @@ pub(super) struct KeyArgs {
     prefix: Option<OsString>,
     /// With --key or --prefix: wait only for this region. The others get the keys when they are back
     #[arg(long, value_name = "NAME", requires = "chosen_keys")]
-    pub(super) region: Option<String>,
+    pub(super) only_region: Option<String>,
 }
 
 impl KeyArgs {
