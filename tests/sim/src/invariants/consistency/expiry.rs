@@ -113,9 +113,10 @@ fn check_operations(sim: &SimState, events: &[Event]) -> Verdict {
     let expiries = sim.expiries();
     for (at, add) in events.iter().enumerate().filter(|(at, _)| expiries.contains_key(at)) {
         let Action::Write(value @ Some(_)) = add.action else { continue };
-        // A sloppy operation may have missed an earlier one, whose state then keeps its own lifetime.
+        // An operation may have missed an earlier one, if it is sloppy or of another region. That keeps its lifetime.
         let has_seen = |other: &Event| {
-            other.ended_before(add.began) && !sim.history.excuses.contains_key(&at) && add.ended.is_some()
+            let is_earlier = other.ended_before(add.began) && sim.binds(other.home, add.home);
+            is_earlier && !sim.history.excuses.contains_key(&at) && add.ended.is_some()
         };
         let renews = |read: &Event, (at, other): (usize, &Event)| {
             let lasts = expiries.get(&at).is_none_or(|expiry| expiry.latest >= read.began);
