@@ -10,7 +10,7 @@ use mks::service::handle::Site;
 use mks::service::view::{NodeView, SlowCause, Slowness};
 use mks_format::warning::Code;
 use mks_logic::cluster::{
-    Entry, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing,
+    Copies, Entry, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing,
 };
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
@@ -151,8 +151,9 @@ async fn of_rebuilds(seen: &mut Seen) {
     node.log.edit(|state| {
         state.rebuilds.turns.insert(NodeId(2));
         state.losses.open.insert(KeyspaceId(1), loss);
+        state.generation.copies.insert(KeyspaceId(1), Copies::majority(5));
     });
-    seen.everywhere(&node, &[Code::Rebuilding, Code::RebuildWaits, Code::DataLost]).await;
+    seen.everywhere(&node, &[Code::Rebuilding, Code::RebuildWaits, Code::DataLost, Code::CopiesLowered]).await;
 }
 
 async fn of_resources(seen: &mut Seen) {
@@ -176,7 +177,9 @@ async fn of_backups(seen: &mut Seen) {
         state.backups.schedules.insert("offsite".into(), Schedule { timing, since_ms: 0, last: None, failure });
         state.backups.restores.insert(KeyspaceId(1), restore);
         state.backup_details.schedules.entry("offsite".into()).or_default().damage = Some("a file is lost".into());
+        state.backup_makers.clones.insert("offsite".into(), "monday".into());
     });
+    seen.everywhere(&node, &[Code::BackupOfClone]).await;
     seen.everywhere(&node, &[Code::BackupFailed, Code::BackupDamaged, Code::BackupOverdue, Code::Restoring]).await;
 }
 
