@@ -395,7 +395,7 @@ mod tests {
             "mks node replace 3",
             "mks node weight 3 0",
             "mks recover --plan --yes",
-            "mks restore latest --from d --region eu",
+            "mks restore latest --from d --only-region eu",
             "mks plugin install",
             "mks apply k",
             "mks del k --prefix=",
