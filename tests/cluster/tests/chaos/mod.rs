@@ -48,10 +48,12 @@ async fn round(world: &mut World, workload: &Workload) {
     world.cluster.eventually("requests succeed", async |_| workload.has_succeeded_since(&before)).await;
 }
 
-/// The resident pages and the file descriptors of a process.
+/// The anonymous memory in KiB, and the file descriptors of a process. The kernel loads and drops the pages of mapped
+/// files as it likes, so they say nothing of a leak.
 fn usage(pid: u32) -> [usize; 2] {
-    let memory = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
-    [memory.split(' ').nth(1).unwrap().parse().unwrap(), std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()]
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let memory = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).unwrap();
+    [memory.parse().unwrap(), std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()]
 }
 
 /// Runs rounds on one cluster while `goes_on` allows another, given the number of the past ones.
@@ -63,13 +65,13 @@ async fn run(seed: u64, goes_on: impl Fn(usize) -> bool) {
     let mut usages = Vec::new();
     while goes_on(usages.len()) && world.last_id < IDS_MAX {
         round(&mut world, &workload).await;
-        let [pages, descriptors] = usage(world.cluster.node(STEADY).pid());
-        usages.push([pages, descriptors]);
-        println!("round {}: node {STEADY} has {pages} resident pages and {descriptors} descriptors", usages.len());
+        let [kib, descriptors] = usage(world.cluster.node(STEADY).pid());
+        usages.push([kib, descriptors]);
+        println!("round {}: node {STEADY} has {kib} KiB of memory and {descriptors} descriptors", usages.len());
     }
     if usages.len() >= LEVELLED_AFTER_ROUNDS {
         let (early, late) = usages.split_at(usages.len() / 2);
-        for (index, name) in ["resident pages", "descriptors"].iter().enumerate() {
+        for (index, name) in ["KiB of memory", "descriptors"].iter().enumerate() {
             let [early, late] = [early, late].map(|half| half.iter().map(|usage| usage[index]).max().unwrap());
             assert!(late <= early + early / 4, "{name}: up to {early} in the first half, and {late} in the second");
         }
