@@ -26,10 +26,8 @@ pub(super) async fn change(client: &Client, change: Change, consent: Consent, ou
             let remedy = "Give another user the role admin first, or add --yes";
             return Err(Failure::Usage(format!("{RISK}. Nothing was changed. {remedy}")));
         }
-        output.remark(&format!("WARNING: {RISK}. To go on, type yes:"));
-        let mut typed = String::new();
-        stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
-        if !typed.trim().eq_ignore_ascii_case("yes") {
+        let typed = output.ask(&format!("WARNING: {RISK}. To go on, type yes:"))?;
+        if !typed.eq_ignore_ascii_case("yes") {
             return Err(Failure::Usage("nothing was changed".into()));
         }
     }

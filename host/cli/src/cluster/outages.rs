@@ -22,10 +22,8 @@ pub(super) async fn confirm_outages(
         return Ok(());
     }
     let Some(plan) = plan().await.filter(|plan| !plan.outages.is_empty()) else { return Ok(()) };
-    output.remark(&format!("{}To make the change all the same, type yes:", outages_text(&plan)));
-    let mut typed = String::new();
-    stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
-    if matches!(typed.trim().to_lowercase().as_str(), "y" | "yes") {
+    let typed = output.ask(&format!("{}To make the change all the same, type yes:", outages_text(&plan)))?;
+    if matches!(typed.to_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }
     Err(Failure::Usage("the change was not confirmed; nothing was changed".to_owned()))

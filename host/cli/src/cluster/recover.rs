@@ -5,7 +5,7 @@ use crate::rpc::older_nodes::if_supported;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, spinner, table};
-use crate::ui::units::counted;
+use crate::ui::units::{counted, node_list};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_client::{Channel, Client, Error, Retry};
@@ -101,13 +101,7 @@ fn confirm(plan: &str, is_confirmed: bool, output: &Output) -> Result<(), Failur
     if is_confirmed {
         return Ok(());
     }
-    output.remark("This can't be taken back. To go on, type recover:");
-    let mut typed = String::new();
-    stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
-    if typed.trim() != "recover" {
-        return Err(Failure::Usage(format!("{:?} is not \"recover\"; nothing was changed", typed.trim())));
-    }
-    Ok(())
+    output.ask_for("recover", "This can't be taken back. To go on, type recover:")
 }
 
 async fn begin(client: &Client, plan: &RecoverResponse) -> Result<(), Failure> {
@@ -166,8 +160,7 @@ async fn wait(client: &Client, lost: &[u64], output: &Output) -> Result<(), Fail
 }
 
 fn nodes(ids: &[u64]) -> String {
-    let list = Vec::from_iter(ids.iter().map(u64::to_string)).join(", ");
-    format!("{} {list}", if ids.len() == 1 { "node" } else { "nodes" })
+    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, node_list(ids))
 }
 
 fn missing_text(keyspace: &RecoveredKeyspace) -> String {

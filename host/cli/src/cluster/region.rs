@@ -139,13 +139,7 @@ fn confirm(name: &str, plan: &RegionPlan, output: &Output) -> Result<(), Failure
              Nothing was changed; in a script, add --yes"
         )));
     }
-    output.remark(&change_text(plan, "To remove the region, type its name:"));
-    let mut typed = String::new();
-    stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
-    if typed.trim() != name {
-        return Err(Failure::Usage(format!("{:?} is not {name:?}; nothing was changed", typed.trim())));
-    }
-    Ok(())
+    output.ask_for(name, &change_text(plan, "To remove the region, type its name:"))
 }
 
 fn change_text(RegionPlan { plan, lowered, warnings }: &RegionPlan, end: &str) -> String {

@@ -1,12 +1,13 @@
 //! `plugin install`, `list`, `show`, `alter`, `remove`: plugins of a running cluster.
 
 use super::parameter_args::ParameterArgs;
-use super::report::{full_name, installed_text, list_json, list_text, node_list, plugin_json, show_text, state_text};
+use super::report::{full_name, installed_text, list_json, list_text, plugin_json, show_text, state_text};
 use super::{file, logs, make, shadow};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, remark, spinner};
 use crate::ui::units;
+use crate::ui::units::node_list;
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::{Args, Subcommand};

@@ -4,6 +4,7 @@ use super::shadow_report;
 use crate::ui::output::table;
 use crate::ui::terminal::{readable, shortened};
 use crate::ui::units;
+use crate::ui::units::node_list;
 use mks_logic::port::Role;
 use mks_proto::v1::{ListPluginsResponse, Plugin, PluginHere, PluginLaws, PluginQuarantine};
 use serde_json::{Map, Value, json};
@@ -19,10 +20,6 @@ const INSPECTOR: &str = Role::Inspector.name();
 /// `name@version`
 pub(crate) fn full_name(plugin: &Plugin) -> String {
     format!("{}@{}", plugin.name, plugin.version)
-}
-
-pub(super) fn node_list(nodes: &[u64]) -> String {
-    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 pub(super) fn state_text(plugin: &Plugin) -> String {

@@ -57,6 +57,22 @@ impl Output {
         remark(text);
     }
 
+    /// Prints a question, and returns the line that the user types, without the spaces around it.
+    pub(crate) fn ask(&self, question: &str) -> Result<String, Failure> {
+        self.remark(question);
+        let mut typed = String::new();
+        std::io::stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
+        Ok(typed.trim().to_owned())
+    }
+
+    /// Prints a question, and fails unless the user types `word`.
+    pub(crate) fn ask_for(&self, word: &str, question: &str) -> Result<(), Failure> {
+        match self.ask(question)? {
+            typed if typed == word => Ok(()),
+            typed => Err(Failure::Usage(format!("{typed:?} is not {word:?}; nothing was changed"))),
+        }
+    }
+
     /// Prints a command's error on stderr.
     pub(crate) fn failure(&self, failure: &Failure) {
         let text = if self.json { json!({ "error": failure.json() }).to_string() } else { format!("mks: {failure}") };

@@ -63,6 +63,11 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Formats the ids of nodes: `1, 2, 5`.
+pub(crate) fn node_list(nodes: &[u64]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
 /// Parses a number of bytes per second: `32MiB`, `32MiB/s`.
 pub(crate) fn rate(text: &str) -> Result<u64, String> {
     match mks_format::size::parse(text.strip_suffix("/s").unwrap_or(text))? {

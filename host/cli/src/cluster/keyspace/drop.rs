@@ -42,12 +42,7 @@ pub(super) async fn drop_keyspace(client: &Client, args: &DropArgs, output: &Out
                  Nothing was changed; in a script, add --yes"
             )));
         }
-        output.remark(&format!("{}\nTo delete it, type the name of the keyspace:", plan_text(&found)));
-        let mut typed = String::new();
-        stdin().read_line(&mut typed).map_err(anyhow::Error::from)?;
-        if typed.trim() != name {
-            return Err(Failure::Usage(format!("{:?} is not {name:?}; nothing was changed", typed.trim())));
-        }
+        output.ask_for(name, &format!("{}\nTo delete it, type the name of the keyspace:", plan_text(&found)))?;
     }
     let ask = |mut admin: Admin| {
         let request = with_author(DropKeyspaceRequest { keyspace: name.clone(), planned_in: *planned_in });
