@@ -1,14 +1,15 @@
 //! The conditions of `where`.
 
-use mks_json_text::{Document, Kind, Pointer, Position, Set, Value};
+use crate::path::Path;
+use mks_json_text::{Document, Kind, Position, Set, Value};
 use std::cmp::Ordering;
 
-const OPERATORS: &str = "eq, ne, in, not_in, lt, lte, gt, gte and exists";
+const OPERATORS: &str = "eq, ne, in, not_in, lt, lte, gt, gte, exists and all";
 
-/// What one field must satisfy.
+/// What the fields of one path must satisfy. Each test may hold for another of them.
 #[derive(Debug)]
 pub(crate) struct Condition {
-    field: Pointer,
+    field: Path,
     tests: Vec<Test>,
 }
 
@@ -21,23 +22,27 @@ enum Test {
     NotIn(Set),
     Order(fn(Ordering) -> bool, Position),
     Exists(bool),
+    All(Vec<Test>),
 }
 
 impl Condition {
     pub(crate) fn read(field: &str, condition: Value<'_>) -> Result<Self, String> {
-        let pointer = Pointer::parse(field)?;
-        let tests = match condition.kind() {
-            Kind::Array => Err(r#"is an array. Write {"in":[...]} for any of its items, or {"eq":[...]}"#.into()),
-            Kind::Object if condition.children().next().is_none() => Err(format!("is empty. It may have {OPERATORS}")),
-            Kind::Object => condition.members().map(|(operator, operand)| Test::read(&operator, operand)).collect(),
-            _ => Ok(vec![Test::Equal(condition.position())]),
-        };
-        Ok(Self { field: pointer, tests: tests.map_err(|problem| format!("the condition of {field:?} {problem}"))? })
+        let path = Path::parse(field)?;
+        let tests = read_tests(condition).map_err(|problem| format!("the condition of {field:?} {problem}"))?;
+        Ok(Self { field: path, tests })
     }
 
     pub(crate) fn holds(&self, argument: &Document<'_>, document: Value<'_>) -> bool {
-        let field = self.field.find(document);
-        self.tests.iter().all(|test| test.holds(argument, field))
+        self.tests.iter().all(|test| test.holds(argument, &self.field, document))
+    }
+}
+
+fn read_tests(condition: Value<'_>) -> Result<Vec<Test>, String> {
+    match condition.kind() {
+        Kind::Array => Err(r#"is an array. Write {"in":[...]} for any of its items, or {"eq":[...]}"#.into()),
+        Kind::Object if condition.children().next().is_none() => Err(format!("is empty. It may have {OPERATORS}")),
+        Kind::Object => condition.members().map(|(operator, operand)| Test::read(&operator, operand)).collect(),
+        _ => Ok(vec![Test::Equal(condition.position())]),
     }
 }
 
@@ -58,22 +63,34 @@ impl Test {
             "gt" => order(Ordering::is_gt),
             "gte" => order(Ordering::is_ge),
             "exists" => operand.as_bool().map(Self::Exists).ok_or_else(|| needs("true or false")),
+            "all" if operand.kind() == Kind::Array => Self::read_all(operand),
+            "all" => Err(needs("an array of conditions")),
             _ => Err(format!("has the unknown operator {operator:?}. It may have {OPERATORS}")),
         }
     }
 
-    fn holds(&self, argument: &Document<'_>, field: Option<Value<'_>>) -> bool {
-        let Some(field) = field else { return matches!(self, Self::Unequal(_) | Self::NotIn(_) | Self::Exists(false)) };
+    fn read_all(conditions: Value<'_>) -> Result<Self, String> {
+        let mut tests = Vec::new();
+        for condition in conditions.items() {
+            tests.extend(read_tests(condition).map_err(|problem| format!("has an item in `all` that {problem}"))?);
+        }
+        Ok(Self::All(tests))
+    }
+
+    fn holds(&self, argument: &Document<'_>, path: &Path, document: Value<'_>) -> bool {
+        let has_equal = |operand: &Position| path.any(document, |field| field == argument.at(*operand));
+        let has_one_of = |set: &Set| path.any(document, |field| set.contains(argument, field));
         match self {
-            Self::Equal(operand) => field == argument.at(*operand),
-            Self::Unequal(operand) => field != argument.at(*operand),
-            Self::In(set) => set.contains(argument, field),
-            Self::NotIn(set) => !set.contains(argument, field),
+            Self::Equal(operand) => has_equal(operand),
+            Self::Unequal(operand) => !has_equal(operand),
+            Self::In(set) => has_one_of(set),
+            Self::NotIn(set) => !has_one_of(set),
             Self::Order(accepts, operand) => {
                 let operand = argument.at(*operand);
-                field.kind() == operand.kind() && accepts(field.cmp(&operand))
+                path.any(document, |field| field.kind() == operand.kind() && accepts(field.cmp(&operand)))
             }
-            Self::Exists(exists) => *exists,
+            Self::Exists(exists) => path.any(document, |_| true) == *exists,
+            Self::All(tests) => tests.iter().all(|test| test.holds(argument, path, document)),
         }
     }
 }

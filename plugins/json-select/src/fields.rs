@@ -1,13 +1,22 @@
 //! Cuts a document down to the paths of `fields`.
 
-use mks_json_text::{Kind, Pointer, Position, Value};
+use crate::path::Path;
+use mks_json_text::{Kind, Position, Value};
 
 /// Returns a document with only these fields, nested and ordered as in the original. Their text is copied unchanged.
 ///
 /// An array keeps only its chosen items, so their indexes may change. If no field is present, the result is `[]` for
 /// an array, and `{}` for all other documents.
-pub(crate) fn only(fields: &[Pointer], document: Value<'_>) -> Vec<u8> {
-    let mut chosen: Vec<_> = fields.iter().filter_map(|field| field.find(document)).map(Value::position).collect();
+pub(crate) fn only(fields: &[Path], document: Value<'_>) -> Vec<u8> {
+    let mut chosen = Vec::new();
+    for field in fields {
+        field.collect(document, &mut chosen);
+        // Many paths may name the same large array. A document has fewer different positions than bytes.
+        if chosen.len() > document.text().len() {
+            chosen.sort_unstable();
+            chosen.dedup();
+        }
+    }
     chosen.sort_unstable();
     let mut json = String::new();
     push(document, &chosen, &mut json);

@@ -5,14 +5,16 @@
 //! ```
 //!
 //! Both parts are optional. With either, a value that is no JSON is left out. Of members with equal names, the last
-//! one counts.
+//! one counts. In a pointer, `*` stands for all items of an array.
 
+mod path;
 mod condition;
 mod fields;
 
 use condition::Condition;
 use mks_guest_sdk::inspector::{Finding, Inspector, Row};
-use mks_json_text::{Document, Kind, Pointer, Value, without_mark};
+use mks_json_text::{Document, Kind, Value, without_mark};
+use path::Path;
 
 /// The most objects and arrays of an argument that may lie within each other. It limits the recursion of comparisons.
 const DEPTH_MAX: usize = 128;
@@ -23,7 +25,7 @@ const EXAMPLE: &str = r#"{"where":{"/state":"open"},"fields":["/total"]}"#;
 pub struct JsonSelect {
     argument: Document<'static>,
     conditions: Option<Vec<Condition>>,
-    fields: Option<Vec<Pointer>>,
+    fields: Option<Vec<Path>>,
 }
 
 impl Inspector for JsonSelect {
@@ -74,12 +76,12 @@ fn read_conditions(conditions: Value<'_>) -> Result<Vec<Condition>, String> {
     conditions.members().map(|(field, condition)| Condition::read(&field, condition)).collect()
 }
 
-fn read_fields(fields: Value<'_>) -> Result<Vec<Pointer>, String> {
+fn read_fields(fields: Value<'_>) -> Result<Vec<Path>, String> {
     const WRONG: &str = r#"`fields` must be an array of JSON pointers, like ["/id","/total"]"#;
     if fields.kind() != Kind::Array {
         return Err(WRONG.into());
     }
-    fields.items().map(|field| Pointer::parse(&field.as_str().ok_or(WRONG)?)).collect()
+    fields.items().map(|field| Path::parse(&field.as_str().ok_or(WRONG)?)).collect()
 }
 
 mks_guest_sdk::export_inspector!(JsonSelect);

@@ -48,6 +48,23 @@ fn an_absent_field_matches_only_negations() {
 }
 
 #[test]
+fn a_star_searches_the_items_of_an_array() {
+    for (path, condition, matching, other) in [
+        ("/*", r#""gift""#, r#"["x","gift"]"#, r#"[["gift"]]"#),
+        ("/*", "1", r#"{"*":1}"#, r#"{"a":1}"#),
+        ("/*/b/*", "1", r#"[{"b":[]},7,{"b":[0,1]}]"#, r#"[{"b":1}]"#),
+        ("/*", r#"{"gt":5,"lt":3}"#, "[2,6]", "[4,6]"),
+        ("/*", r#"{"ne":1}"#, "[]", "[2,1]"),
+        ("/a/*", r#"{"not_in":[1,2]}"#, "{}", r#"{"a":[3,2]}"#),
+        ("/*/a", r#"{"exists":false}"#, "[{}]", r#"[{},{"a":null}]"#),
+        ("/*", r#"{"all":[{"in":["a"]},"b"]}"#, r#"["b","a"]"#, r#"["a","a"]"#),
+    ] {
+        let argument = format!(r#"{{"where":{{"{path}":{condition}}}}}"#);
+        assert_eq!([matching, other].map(|it| select(&argument, it).is_some()), [true, false], "{argument}");
+    }
+}
+
+#[test]
 fn a_value_that_is_no_json_stays_only_without_where_and_fields() {
     for value in ["", "text", r#"{"a":1"#, r#"{"a":1} x"#] {
         let stays = ["", "{}", r#"{"where":{}}"#, r#"{"fields":[""]}"#].map(|it| select(it, value).is_some());
@@ -73,6 +90,8 @@ fn fields_keep_their_nesting_their_order_and_their_digits() {
         (r#"["/to/zip","/id","/id"]"#, order, r#"{"id":1.50,"to":{"zip":1e3}}"#),
         (r#"["/to/zip","/to"]"#, order, r#"{"to":{"city": "Ulm", "zip": 1e3}}"#),
         (r#"["/items/2","/items/1/n"]"#, order, r#"{"items":[{"n":2},4]}"#),
+        (r#"["/items/*/n"]"#, order, r#"{"items":[{"n":1},{"n":2}]}"#),
+        (r#"["/*","/*","/*","/*"]"#, "[1,2,3]", "[1,2,3]"),
         (r#"["/to/street","/items/n"]"#, order, "{}"),
         (r#"[""]"#, order, order),
         ("[]", order, "{}"),
@@ -100,6 +119,8 @@ fn a_wrong_argument_gets_its_cause() {
         (r#"{"where":{"/a":{"in":1}}}"#, "an array for `in`"),
         (r#"{"where":{"/a":{"lt":null}}}"#, "a number or a string for `lt`"),
         (r#"{"where":{"/a":{"exists":1}}}"#, "true or false for `exists`"),
+        (r#"{"where":{"/a":{"all":1}}}"#, "an array of conditions for `all`"),
+        (r#"{"where":{"/a":{"all":[1,{}]}}}"#, "has an item in `all` that is empty"),
         (r#"{"fields":"/a"}"#, "`fields` must be an array"),
         (r#"{"fields":[1]}"#, "`fields` must be an array"),
         (r#"{"fields":["a.b"]}"#, "Write /a/b"),
@@ -121,29 +142,61 @@ fn scalar(random: &mut Random) -> Value {
 fn value(random: &mut Random, depth: u64) -> Value {
     match random.below(8) {
         0 => pick(random, &[json!(null), json!(true), json!(false)]),
-        1 | 2 if depth > 0 => (0..random.below(3)).map(|_| value(random, depth - 1)).collect(),
+        1 | 2 | 5 if depth > 0 => (0..random.below(4)).map(|_| value(random, depth - 1)).collect(),
         3 | 4 if depth > 0 => object(random, depth - 1),
         _ => scalar(random),
     }
 }
 
 fn object(random: &mut Random, depth: u64) -> Value {
-    (0..random.below(5)).map(|_| (pick(random, &["a", "0", "x/\n"]), value(random, depth))).collect()
+    (0..random.below(5)).map(|_| (pick(random, &["a", "a", "0", "*", "x/\n"]), value(random, depth))).collect()
 }
 
 fn pointer(random: &mut Random) -> String {
-    (0..=random.below(4) / 2).map(|_| pick(random, &["/a", "/a", "/0", "/1", "/x~1\n"])).collect()
+    let first = pick(random, &["/a", "/a", "/0", "/1", "/*", "/x~1\n"]).to_owned();
+    (0..random.below(3)).fold(first, |path, _| path + pick(random, &["/*", "/*", "/*", "/a", "/0", "/1"]))
 }
 
 fn operator(random: &mut Random) -> (&'static str, Value) {
-    let operator = pick(random, &["eq", "ne", "in", "not_in", "lt", "lte", "gt", "gte", "exists"]);
+    let operator = pick(random, &["eq", "ne", "in", "not_in", "lt", "lte", "gt", "gte", "exists", "all"]);
     let operand = match operator {
         "eq" | "ne" => value(random, 1),
         "in" | "not_in" => (0..random.below(6)).map(|_| value(random, 1)).collect(),
+        "all" => (0..random.below(3)).map(|_| condition(random)).collect(),
         "exists" => random.one_in(2).into(),
         _ => scalar(random),
     };
     (operator, operand)
+}
+
+fn condition(random: &mut Random) -> Value {
+    if random.one_in(8) { scalar(random) } else { (0..=random.below(4) / 3).map(|_| operator(random)).collect() }
+}
+
+/// Replaces each `*` at an array by all its indexes. Returns the plain pointers that exist.
+fn model_pointers(document: &Value, path: &str) -> Vec<String> {
+    let mut pointers = vec![String::new()];
+    for name in path.split('/').skip(1) {
+        let longer = |pointer: &String| match document.pointer(pointer) {
+            Some(Value::Array(items)) if name == "*" => (0..items.len()).map(|at| format!("{pointer}/{at}")).collect(),
+            _ => vec![format!("{pointer}/{name}")],
+        };
+        pointers = pointers.iter().flat_map(longer).filter(|pointer| document.pointer(pointer).is_some()).collect();
+    }
+    pointers
+}
+
+fn model_condition(fields: &[Option<&Value>], condition: &Value) -> bool {
+    let Some(operators) = condition.as_object() else { return fields.contains(&Some(condition)) };
+    operators.iter().all(|(operator, operand)| {
+        let mut results = fields.iter().map(|field| model_holds(*field, operator, operand));
+        match operator.as_str() {
+            "all" => operand.as_array().expect("an array").iter().all(|inner| model_condition(fields, inner)),
+            // An operator that accepts an absent field is a negation, and must hold for each field.
+            _ if model_holds(None, operator, operand) => results.all(|holds| holds),
+            _ => results.any(|holds| holds),
+        }
+    })
 }
 
 fn model_holds(field: Option<&Value>, operator: &str, operand: &Value) -> bool {
@@ -179,20 +232,22 @@ fn model_fields(value: &Value, path: &str, fields: &[String]) -> Option<Value> {
 
 #[test]
 fn it_agrees_with_a_plain_model() {
-    let (mut kept, mut with_fields) = (0, 0);
-    for seed in 0..10_000 {
+    let (mut kept, mut with_fields, mut with_several) = (0, 0, 0);
+    for seed in 0..12_000 {
         let random = &mut Random::new(seed);
         let document = object(random, 3);
         let (mut conditions, mut is_kept) = (Map::new(), true);
         for _ in 0..random.below(3) {
-            conditions.insert(pointer(random), (0..=random.below(4) / 3).map(|_| operator(random)).collect());
+            conditions.insert(pointer(random), condition(random));
         }
         for (field, condition) in &conditions {
-            let mut operators = condition.as_object().expect("an object").iter();
-            is_kept &= operators.all(|(operator, operand)| model_holds(document.pointer(field), operator, operand));
+            let found: Vec<_> = model_pointers(&document, field).iter().map(|it| document.pointer(it)).collect();
+            with_several += u32::from(found.len() > 1);
+            is_kept &= model_condition(&found, condition);
         }
         let fields: Vec<_> = (0..random.below(5)).map(|_| pointer(random)).collect();
-        let expected = is_kept.then(|| model_fields(&document, "", &fields).unwrap_or(json!({})));
+        let chosen: Vec<_> = fields.iter().flat_map(|field| model_pointers(&document, field)).collect();
+        let expected = is_kept.then(|| model_fields(&document, "", &chosen).unwrap_or(json!({})));
 
         let text = if random.one_in(2) { format!("{document:#}") } else { document.to_string() };
         let argument = json!({"where": conditions, "fields": fields}).to_string();
@@ -201,5 +256,5 @@ fn it_agrees_with_a_plain_model() {
         kept += u32::from(is_kept && !conditions.is_empty());
         with_fields += u32::from(expected.is_some_and(|rest| rest != json!({})));
     }
-    assert!(kept > 1_000 && with_fields > 1_000, "{kept} and {with_fields}");
+    assert!(kept > 1_000 && with_fields > 1_000 && with_several > 100, "{kept}, {with_fields} and {with_several}");
 }

@@ -39,12 +39,20 @@ impl Pointer {
     /// Returns the value that the pointer names within `root`, if there is one.
     #[must_use]
     pub fn find<'a>(&self, root: Value<'a>) -> Option<Value<'a>> {
-        self.names.iter().try_fold(root, |value, name| match value.kind() {
+        self.names.iter().try_fold(root, |value, name| value.child(name))
+    }
+}
+
+impl<'a> Value<'a> {
+    /// Returns the member or the item that one name of a pointer selects.
+    #[must_use]
+    pub fn child(self, name: &str) -> Option<Value<'a>> {
+        match self.kind() {
             // An index has no sign and no leading zero.
             Kind::Array if name != "0" && name.starts_with(['0', '+']) => None,
-            Kind::Array => value.items().nth(name.parse().ok()?),
-            _ => value.member(name),
-        })
+            Kind::Array => self.items().nth(name.parse().ok()?),
+            _ => self.member(name),
+        }
     }
 }
 
