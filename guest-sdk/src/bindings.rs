@@ -52,7 +52,7 @@ pub mod storage_engine;
 #[rustfmt::skip]
 pub mod engine_extensions;
 
-/// The bindings for a plugin's debug output. They are behind a feature so that built-in plugins do not import them.
-#[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
+/// The import for a plugin's debug output and remarks. A component has it only if its code prints.
+#[cfg(target_arch = "wasm32")]
 #[rustfmt::skip]
 pub mod author;

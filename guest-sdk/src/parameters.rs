@@ -51,9 +51,11 @@ use crate::bindings::checking::exports::my_key_store::parameters::configured::Gu
 use core::marker::PhantomData;
 
 #[cfg(target_arch = "wasm32")]
+use crate::bindings::author::my_key_store::author::debug::print;
+#[cfg(target_arch = "wasm32")]
 use crate::bindings::parameterized::my_key_store::parameters::parameters::get;
 #[cfg(not(target_arch = "wasm32"))]
-use native::get;
+use native::{get, print};
 
 /// Returns the value of a parameter, or `None` if the plugin has none of this name.
 ///
@@ -70,6 +72,14 @@ pub fn bytes(name: &str) -> Option<Vec<u8>> {
 pub fn text(name: &str) -> Result<Option<String>, String> {
     let text = bytes(name).map(String::from_utf8).transpose();
     text.map_err(|_| format!("the parameter `{name}` must be text in UTF-8"))
+}
+
+/// Shows a line to the operator who installs the plugin, such as a warning about a parameter that has no effect.
+///
+/// Call it from [`Configured::check`]. It needs no feature of this crate. Native tests get the lines from
+/// [`testing::remarks`](crate::testing::remarks).
+pub fn remark(line: &str) {
+    print(line);
 }
 
 /// A plugin that refuses wrong parameters before it is installed.
@@ -114,7 +124,7 @@ macro_rules! export_configured {
     };
 }
 
-/// The parameters of native tests. Each thread has its own, because tests run in parallel.
+/// The parameters and remarks of native tests. Each thread has its own, because tests run in parallel.
 #[cfg(not(target_arch = "wasm32"))]
 pub(crate) mod native {
     use std::cell::RefCell;
@@ -127,6 +137,7 @@ pub(crate) mod native {
 
     thread_local! {
         static PARAMETERS: RefCell<BTreeMap<String, Parameter>> = const { RefCell::new(BTreeMap::new()) };
+        static REMARKS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     }
 
     pub(crate) fn set(pairs: &[(&str, impl AsRef<[u8]>)]) {
@@ -140,6 +151,18 @@ pub(crate) mod native {
             parameter.is_read = true;
             Some(parameter.value.clone())
         })
+    }
+
+    pub(crate) fn print(line: &str) {
+        REMARKS.with_borrow_mut(|lines| lines.push(line.to_owned()));
+    }
+
+    pub(crate) fn remarks() -> Vec<String> {
+        REMARKS.with_borrow(Vec::clone)
+    }
+
+    pub(crate) fn forget_remarks() {
+        REMARKS.set(Vec::new());
     }
 
     pub(crate) fn forget_reads() {
@@ -161,6 +184,13 @@ mod tests {
         assert_eq!((text("word"), text("other")), (Ok(Some("milk".into())), Ok(None)));
         assert_eq!(bytes("key"), Some(vec![0xFF]));
         assert_eq!(text("key"), Err("the parameter `key` must be text in UTF-8".into()));
+    }
+
+    #[test]
+    fn remarks_are_kept_in_their_order() {
+        remark("one");
+        remark("two");
+        assert_eq!(native::remarks(), ["one", "two"]);
     }
 
     #[test]

@@ -150,8 +150,15 @@ pub fn set_parameters(pairs: &[(&str, impl AsRef<[u8]>)]) {
 /// If [`Configured::check`] refuses the parameters, or does not read one of them.
 pub fn check_parameters<C: Configured>() -> Result<(), String> {
     parameters::native::forget_reads();
+    parameters::native::forget_remarks();
     C::check()?;
     parameters::native::first_unread().map_or(Ok(()), |name| Err(format!("it has no parameter `{name}`")))
+}
+
+/// Returns the lines of [`parameters::remark`] on this thread, since the last [`check_parameters`] began.
+#[must_use]
+pub fn remarks() -> Vec<String> {
+    parameters::native::remarks()
 }
 
 /// Returns an inspector's finding about `value`, under the key `key`. A validator gets an empty `argument`.
