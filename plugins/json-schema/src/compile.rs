@@ -1,28 +1,37 @@
 //! Compiles a whole schema: its subschemas first, and then the references between them.
 
 use crate::keywords::{Compiler, Link};
+use crate::part;
 use crate::report::mistake;
 use crate::resources::Resources;
 use crate::schema::{NESTING_MAX, Rule, Schema, Test};
+use crate::settings::Settings;
 use mks_json_text::{Document, Position};
 
 /// Returns the compiled schema, or says which part of `source` is wrong.
-pub(crate) fn compile(source: Document<'static>) -> Result<Schema, String> {
+pub(crate) fn compile(source: Document<'static>, settings: &Settings) -> Result<Schema, String> {
     let subschemas = source.values().map(|_| None).collect();
-    let mut compiler = Compiler { source: &source, resources: Resources::new(&source)?, subschemas, links: Vec::new() };
-    compiler.subschema(source.root(), "false", 0)?;
+    let part = settings.part.as_ref().map(|part| part::find(&source, part)).transpose()?;
+    let resources = Resources::new(&source, part)?;
+    let mut compiler = Compiler { source: &source, settings, resources, subschemas, links: Vec::new() };
+    let root = compiler.subschema(part.unwrap_or(source.root()), "false", 0)?;
     let mut references = Vec::new();
     // A target within an unknown keyword is compiled only now, and may add links.
     while let Some(&Link { operand, resource, is_dynamic }) = compiler.links.get(references.len()) {
         let (reference, named) = compiler.resources.resolve(operand, resource, is_dynamic)?;
         compiler.subschema(source.at(reference.target), "$ref", named)?;
+        if let Some(name) = reference.dynamic_anchor.as_ref().filter(|_| part.is_some()) {
+            for (target, resource) in compiler.resources.dynamic_targets(name) {
+                compiler.subschema(source.at(target), "$ref", resource)?;
+            }
+        }
         references.push(reference);
     }
     let Compiler { resources, subschemas, .. } = compiler;
     let mut rules = subschemas.iter().flatten().flat_map(|subschema| &subschema.rules);
     let tracks_evaluated = rules.any(|rule| matches!(rule.test, Test::Unevaluated(_)));
     let dynamic_anchors = resources.into_dynamic_anchors();
-    let schema = Schema { source, subschemas, references, dynamic_anchors, tracks_evaluated };
+    let schema = Schema { source, root, subschemas, references, dynamic_anchors, tracks_evaluated };
     let mut is_checked = vec![false; schema.subschemas.len()];
     for json in schema.source.values().filter(|json| schema.subschemas[json.position().index()].is_some()) {
         check_progress(&schema, json.position(), 0, &mut is_checked)?;

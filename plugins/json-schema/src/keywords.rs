@@ -1,9 +1,12 @@
 //! Turns the keywords of subschemas into rules, and refuses operands of the wrong form. Unknown keywords are ignored.
 
+use crate::draft::Draft;
+use crate::format::Format;
 use crate::pattern::Pattern;
 use crate::report::mistake;
-use crate::resources::{Draft, Resources};
+use crate::resources::Resources;
 use crate::schema::{Bound, Integers, Members, Rule, Subschema, TYPES, Test, Types};
+use crate::settings::Settings;
 use mks_json_text::{Divisor, Document, Kind, Number, Position, Set, Value};
 
 const SIZES: [(&str, Kind, Bound); 6] = [
@@ -25,6 +28,7 @@ pub(crate) struct Link<'a> {
 
 pub(crate) struct Compiler<'a> {
     pub(crate) source: &'a Document<'a>,
+    pub(crate) settings: &'a Settings,
     pub(crate) resources: Resources<'a>,
     pub(crate) subschemas: Vec<Option<Subschema>>,
     pub(crate) links: Vec<Link<'a>>,
@@ -51,7 +55,8 @@ impl<'a> Compiler<'a> {
             None if json.kind() == Kind::Object => keywords.read()?,
             None => return Err(keywords.wrong(json, r#"must be an object such as {"type":"string"}, or a boolean"#)),
         }
-        self.subschemas[position.index()] = Some(Subschema { resource, rules: keywords.rules });
+        let is_nullable = keywords.is_nullable()?;
+        self.subschemas[position.index()] = Some(Subschema { resource, draft, is_nullable, rules: keywords.rules });
         Ok(position)
     }
 }
@@ -68,7 +73,7 @@ struct Keywords<'c, 'a> {
 impl<'a> Keywords<'_, 'a> {
     fn read(&mut self) -> Result<(), String> {
         self.read_definitions()?;
-        if self.draft < Draft::V2019 && self.get("$ref").is_some() {
+        if self.draft.ignores_siblings() && self.get("$ref").is_some() {
             self.read_references();
             return Ok(());
         }
@@ -88,26 +93,17 @@ impl<'a> Keywords<'_, 'a> {
         Ok(())
     }
 
+    /// `nullable` also counts beside `$ref` in all drafts, because generators write it there.
+    fn is_nullable(&self) -> Result<bool, String> {
+        if !self.compiler.settings.honors_nullable {
+            return Ok(false);
+        }
+        Ok(self.get_of("nullable", Kind::Boolean)?.and_then(Value::as_bool) == Some(true))
+    }
+
     /// Returns the operand of a keyword, if the subschema has it and its draft knows it.
     fn get(&self, keyword: &str) -> Option<Value<'a>> {
-        let operand = self.json.member(keyword)?;
-        let is_known = match keyword {
-            "const" | "contains" | "propertyNames" => self.draft >= Draft::V6,
-            "if" | "then" | "else" => self.draft >= Draft::V7,
-            "$defs"
-            | "contentSchema"
-            | "dependentRequired"
-            | "dependentSchemas"
-            | "maxContains"
-            | "minContains"
-            | "unevaluatedItems"
-            | "unevaluatedProperties" => self.draft >= Draft::V2019,
-            "$recursiveRef" => self.draft == Draft::V2019,
-            "$dynamicRef" | "prefixItems" => self.draft >= Draft::V2020,
-            "additionalItems" => self.draft < Draft::V2020,
-            _ => true,
-        };
-        is_known.then_some(operand)
+        self.json.member(keyword).filter(|_| !self.draft.lacks(keyword))
     }
 
     /// Like [`Self::get`], for a keyword whose operand must be of this kind.
@@ -232,7 +228,11 @@ impl<'a> Keywords<'_, 'a> {
             ("maximum", Bound::AtMost, "exclusiveMaximum", Bound::Below),
         ] {
             // In draft 4, the strict keyword only changes the meaning of the other.
-            let strict_kind = if self.draft == Draft::V4 { Kind::Boolean } else { Kind::Number };
+            let strict_kind = match self.draft {
+                Draft::V4 => Kind::Boolean,
+                Draft::OpenApi if self.get(strict_keyword).and_then(Value::as_bool).is_some() => Kind::Boolean,
+                _ => Kind::Number,
+            };
             let strict_operand = self.get_of(strict_keyword, strict_kind)?;
             if let Some(limit) = self.get_of(keyword, Kind::Number)? {
                 let is_strict = strict_operand.and_then(Value::as_bool) == Some(true);
@@ -258,6 +258,11 @@ impl<'a> Keywords<'_, 'a> {
         }
         if let Some(operand) = self.get("pattern") {
             self.add("pattern", operand, Test::Pattern(self.regex(operand)?.into()));
+        }
+        if let Some(operand) = self.get("format").filter(|_| self.compiler.settings.checks_formats)
+            && let Some(format) = Format::named(&self.compiler.resources.text(operand)?)
+        {
+            self.add("format", operand, Test::Format(format));
         }
         Ok(())
     }

@@ -1,25 +1,32 @@
 //! A validator that refuses values which break a JSON Schema, given as `--param schema=@order.json`.
 //!
 //! It knows the drafts 4, 6, 7, 2019-09 and 2020-12, which is the default. References must stay within the schema.
-//! Numbers are exact. `format` and `content*` only annotate, as draft 2020-12 prescribes.
+//! Numbers are exact. The parameter `part` chooses a subschema of the file. The parameters `format` and `nullable` turn
+//! these keywords on. The check of the parameters remarks on keywords that have no effect.
 //!
 //! The crates `boon` and `jsonschema` do not fit a built-in plugin. Both need random numbers from JavaScript on this
 //! target, and their dependencies alone take more than a CPU-minute to compile. `boon` also divides in floating point,
 //! so 19.99 is no multiple of 0.01 for it.
 
 mod uri;
+mod draft;
+mod settings;
+mod format;
 mod pattern;
 mod schema;
 mod report;
+mod part;
 mod resources;
 mod keywords;
 mod compile;
 mod validate;
+mod remarks;
 
 use mks_guest_sdk::inspector::{Finding, Inspector, Row};
 use mks_guest_sdk::parameters::{self, Configured};
 use mks_json_text::{Document, without_mark};
 use schema::Schema;
+use settings::Settings;
 
 /// The most objects and arrays of a value that may lie within each other.
 const VALUE_DEPTH_MAX: usize = 64;
@@ -32,21 +39,21 @@ pub struct JsonSchema(Schema);
 
 impl Configured for JsonSchema {
     fn check() -> Result<(), String> {
-        Self::new(&[]).map(drop)
+        let (schema, settings) = load()?;
+        remarks::lines(&schema, &settings).iter().for_each(|line| parameters::remark(line));
+        Ok(())
     }
 }
 
 impl Inspector for JsonSchema {
     const NAME: &'static str = "json-schema";
-    const VERSION: &'static str = "1.0.0";
+    const VERSION: &'static str = "1.1.0";
 
     fn new(argument: &[u8]) -> Result<Self, String> {
         if !argument.is_empty() {
             return Err("it takes none. Its schema is the parameter `schema`".into());
         }
-        let file = parameters::bytes("schema");
-        let file = file.ok_or("the parameter `schema` is missing. Name a file, such as --param schema=@order.json")?;
-        read_schema(&file).map(Self).map_err(|reason| report::one_line(&reason))
+        load().map(|(schema, _)| Self(schema))
     }
 
     fn inspect(&self, row: Row<'_>) -> Finding {
@@ -55,8 +62,17 @@ impl Inspector for JsonSchema {
     }
 }
 
+/// Reads all parameters, and compiles the schema.
+fn load() -> Result<(Schema, Settings), String> {
+    let file = parameters::bytes("schema");
+    let file = file.ok_or("the parameter `schema` is missing. Name a file, such as --param schema=@order.json")?;
+    let settings = Settings::read().map_err(|reason| report::one_line(&reason))?;
+    let schema = read_schema(&file, &settings).map_err(|reason| report::one_line(&reason))?;
+    Ok((schema, settings))
+}
+
 /// Compiles a schema file in UTF-8, or in UTF-16 as PowerShell writes it.
-fn read_schema(file: &[u8]) -> Result<Schema, String> {
+fn read_schema(file: &[u8], settings: &Settings) -> Result<Schema, String> {
     let converted = from_utf16(file);
     let text = converted.as_ref().map_or(without_mark(file), String::as_bytes);
     let source = Document::parse(text).map_err(|error| match std::str::from_utf8(text) {
@@ -65,7 +81,9 @@ fn read_schema(file: &[u8]) -> Result<Schema, String> {
         _ => format!("the schema is no JSON: {error}"),
     })?;
     check_structure(&source, "the schema", SCHEMA_DEPTH_MAX)?;
-    compile::compile(source.into_owned())
+    let needs_part = settings.part.is_none() && part::is_api_description(&source);
+    let remedy = if needs_part { ". The file describes an API; choose a schema with --param part=POINTER" } else { "" };
+    compile::compile(source.into_owned(), settings).map_err(|reason| reason + remedy)
 }
 
 /// Returns `None` unless `file` begins with the byte order mark of UTF-16, and is valid.

@@ -60,6 +60,7 @@ impl Violation<'_> {
             Test::Size(_, bound, count) => must_have(*bound, *count, "field"),
             Test::Contains { bound, count, .. } => must_have(*bound, *count, "matching item"),
             Test::Pattern(_) => format!("must match {}", place(&operand.as_str().unwrap_or_default())),
+            Test::Format(format) => format!("must be {}", format.words),
             Test::UniqueItems => "must differ from all earlier items".into(),
             Test::Required { beside: None, .. } => "is missing".into(),
             Test::Required { beside: Some(other), .. } => format!("is missing, but {} needs it", place(other)),

@@ -1,19 +1,11 @@
 //! The identifiers and anchors of a schema, and the targets of its references.
 
+use crate::draft::Draft;
 use crate::report::{mistake, place};
 use crate::schema::{Anchor, Reference};
 use crate::uri;
-use mks_json_text::{Document, Pointer, Value};
+use mks_json_text::{Document, Kind, Pointer, Position, Value};
 use std::borrow::Cow;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Draft {
-    V4,
-    V6,
-    V7,
-    V2019,
-    V2020,
-}
 
 /// The whole schema, or a subschema with an `$id`.
 struct Resource<'a> {
@@ -26,15 +18,42 @@ pub(crate) struct Resources<'a> {
     source: &'a Document<'a>,
     all: Vec<Resource<'a>>,
     anchors: Vec<Anchor>,
+    /// The resource of each position that [`Self::declare_all`] has entered.
+    declared: Vec<Option<usize>>,
 }
 
 impl<'a> Resources<'a> {
-    /// Begins with the resource 0, which is the whole schema.
-    pub(crate) fn new(source: &'a Document<'a>) -> Result<Self, String> {
-        let mut resources = Self { source, all: Vec::new(), anchors: Vec::new() };
-        let draft = resources.named_draft(source.root())?.unwrap_or(Draft::V2020);
+    /// Begins with the resource 0, which is the whole file. `part` is its root, if that is a subschema.
+    pub(crate) fn new(source: &'a Document<'a>, part: Option<Value<'a>>) -> Result<Self, String> {
+        let mut resources = Self { source, all: Vec::new(), anchors: Vec::new(), declared: Vec::new() };
+        let mut draft = resources.named_draft(source.root())?;
+        if let Some(part) = part.filter(|_| draft.is_none()) {
+            draft = resources.named_draft(part)?.or_else(|| draft_of_api(source.root()));
+        }
+        let draft = draft.unwrap_or(Draft::V2020);
         resources.all.push(Resource { uri: "schema:/".into(), root: source.root(), draft });
+        if part.is_some() {
+            resources.declared = vec![None; source.values().len()];
+            resources.declare_all(source.root(), 0);
+        }
         Ok(resources)
+    }
+
+    /// Records the identifiers and anchors within `json`, because a part may refer to those of uncompiled subschemas.
+    fn declare_all(&mut self, json: Value<'a>, outer: usize) {
+        let mut resource = outer;
+        // A mistake counts only if the part needs this subschema. The compiler then finds it again.
+        if json.kind() == Kind::Object
+            && let Ok(own) = self.enter(json, outer)
+        {
+            self.declared[json.position().index()] = Some(own);
+            resource = own;
+        }
+        let is_data = |name: &str| matches!(name, "const" | "default" | "enum" | "example" | "examples");
+        let members = json.members().filter(|(name, _)| !is_data(name)).map(|(_, member)| member);
+        for child in members.chain(json.items()) {
+            self.declare_all(child, resource);
+        }
     }
 
     pub(crate) fn draft(&self, resource: usize) -> Draft {
@@ -65,12 +84,15 @@ impl<'a> Resources<'a> {
 
     /// Records the identifier and the anchors of a subschema within the resource `outer`. Returns its own resource.
     pub(crate) fn enter(&mut self, subschema: Value<'a>, outer: usize) -> Result<usize, String> {
+        if let Some(Some(resource)) = self.declared.get(subschema.position().index()) {
+            return Ok(*resource);
+        }
         let draft = self.named_draft(subschema)?.unwrap_or(self.draft(outer));
         let mut resource = outer;
         let id = subschema.member(if draft == Draft::V4 { "id" } else { "$id" });
         // Older drafts ignore all keywords beside `$ref`. The whole schema has no other way to tell its address.
         let is_root = subschema.position() == self.source.root().position();
-        if let Some(id) = id.filter(|_| draft >= Draft::V2019 || is_root || subschema.member("$ref").is_none()) {
+        if let Some(id) = id.filter(|_| !draft.ignores_siblings() || is_root || subschema.member("$ref").is_none()) {
             let text = self.text(id)?;
             let (address, fragment) = uri::split_fragment(&text);
             if !address.is_empty() {
@@ -132,8 +154,22 @@ impl<'a> Resources<'a> {
         Ok((Reference { target, dynamic_anchor: is_dynamic.then_some(fragment) }, resource))
     }
 
+    /// Returns the subschemas that a dynamic reference to `name` may reach, each with its resource.
+    pub(crate) fn dynamic_targets(&self, name: &str) -> Vec<(Position, usize)> {
+        let named = self.anchors.iter().filter(|anchor| anchor.is_dynamic && anchor.name == name);
+        named.map(|anchor| (anchor.target, anchor.resource)).collect()
+    }
+
     pub(crate) fn into_dynamic_anchors(mut self) -> Vec<Anchor> {
         self.anchors.retain(|anchor| anchor.is_dynamic);
         self.anchors
     }
+}
+
+/// Returns the draft of an API description before OpenAPI 3.1. A file that was YAML may have its version as a number.
+fn draft_of_api(root: Value<'_>) -> Option<Draft> {
+    let version = |name| root.member(name).map(|version| version.text().trim_matches('"')).unwrap_or_default();
+    let is_old =
+        version("swagger").starts_with('2') || version("openapi") == "3" || version("openapi").starts_with("3.0");
+    is_old.then_some(Draft::OpenApi)
 }

@@ -1,5 +1,7 @@
 //! A compiled schema. Subschemas and operands are known by their positions in its JSON.
 
+use crate::draft::Draft;
+use crate::format::Format;
 use crate::pattern::Pattern;
 use mks_json_text::{Divisor, Document, Kind, Position, Set};
 use std::cmp::Ordering;
@@ -10,6 +12,8 @@ pub(crate) const NESTING_MAX: usize = 512;
 #[derive(Debug)]
 pub(crate) struct Schema {
     pub(crate) source: Document<'static>,
+    /// The subschema that values must match.
+    pub(crate) root: Position,
     /// Has an entry for each position of `source`.
     pub(crate) subschemas: Vec<Option<Subschema>>,
     pub(crate) references: Vec<Reference>,
@@ -29,6 +33,9 @@ impl Schema {
 pub(crate) struct Subschema {
     /// The index of its resource: the nearest subschema with an `$id`, or the whole schema.
     pub(crate) resource: usize,
+    pub(crate) draft: Draft,
+    /// Whether null is valid, whatever the rules say.
+    pub(crate) is_nullable: bool,
     pub(crate) rules: Vec<Rule>,
 }
 
@@ -70,6 +77,7 @@ pub(crate) enum Test {
     /// Limits the characters of a string, the items of an array, or the members of an object.
     Size(Kind, Bound, usize),
     Pattern(Box<Pattern>),
+    Format(&'static Format),
     UniqueItems,
     Items {
         first: Vec<Position>,

@@ -22,7 +22,7 @@ pub(crate) fn check(schema: &Schema, document: &Document<'_>) -> Result<(), Stri
         evaluated: Vec::new(),
         steps_left: document.root().text().len().saturating_mul(STEPS_PER_BYTE).saturating_add(STEPS_MIN),
     };
-    match validation.apply(schema.source.root().position(), document.root()) {
+    match validation.apply(schema.root, document.root()) {
         Err(Stop::TooCostly) => Err("the value needs too many steps of this schema; simplify one of them".into()),
         Err(Stop::TooLong { at, pattern }) => Err(report::too_long(&document.pointer_to(at), pattern)),
         _ if validation.violations.is_empty() => Ok(()),
@@ -65,6 +65,9 @@ impl<'s> Validation<'s> {
         }
         self.steps_left -= 1;
         let subschema = self.schema.at(subschema);
+        if subschema.is_nullable && value.kind() == Kind::Null {
+            return Ok(());
+        }
         let first_evaluated = self.evaluated.len();
         self.scope.push(subschema.resource);
         let flow = subschema.rules.iter().try_for_each(|rule| self.apply_rule(rule, value, first_evaluated));
@@ -83,6 +86,7 @@ impl<'s> Validation<'s> {
             Test::MultipleOf(divisor) => value.as_number().is_none_or(|number| number.is_multiple_of(*divisor)),
             Test::Size(kind, bound, limit) => value.kind() != *kind || has_size(value, *bound, *limit),
             Test::Pattern(pattern) => value.as_str().map_or(Ok(true), |text| has_match(pattern, &text, value))?,
+            Test::Format(format) => value.as_str().is_none_or(|text| (format.accepts)(&text)),
             Test::Required { name, beside } => {
                 let applies = value.kind() == Kind::Object && beside.as_ref().is_none_or(|it| value.has_member(it));
                 !applies || value.has_member(name)
