@@ -1,9 +1,10 @@
 //! The values of the keyword `format` that can be checked.
 //!
-//! `idn-email` and `idn-hostname` need the tables of IDNA. `regex` would compile a client's text, at a cost that its
+//! `idn-email` and `idn-hostname` need all tables of IDNA. `regex` would compile a client's text, at a cost that its
 //! length does not limit.
 
 mod time;
+mod idna;
 mod address;
 mod link;
 

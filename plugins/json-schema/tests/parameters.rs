@@ -142,6 +142,44 @@ fn formats_follow_their_grammars() {
 }
 
 #[test]
+fn a_punycode_label_is_decoded_and_checked() {
+    let valid = [
+        "xn--strae-oqa",      // straße
+        "xn--c1ajbfp",        // книги
+        "xn--vek944njgw7ik",  // 本・雑誌
+        "xn--collegi-xma",    // col·legi
+        "xn--ngbcb3hj",       // Arabic
+        "xn--i1b1b5b6a3fe3d", // Hindi
+        "xn--mgbacg1m8wy53l", // Persian, with a non-joiner
+        "xn--10cl1a0b660p",   // Sinhala, with a joiner
+        "XN--BCHER-KVA",      // bücher
+    ];
+    let invalid = [
+        "xn--bcher-kv",      // ends within a number
+        "xn---tda",          // a delimiter with nothing before it
+        "xn--999999999999a", // a number above 32 bits
+        "xn--a-rc4g",        // a surrogate
+        "xn----eha",         // -ü
+        "xn----dha",         // ü-
+        "xn--b--er-jva",     // üb--er
+        "xn--a-bcb",         // a mark at the start
+        "xn--ber-ska",       // Über
+        "xn--5-xpn",         // 5€
+        "xn--x-sy8h",        // a ligature
+        "xn--mgbce1go",      // a tatweel
+        "xn--ab-0ea",        // a·b
+        "xn--ab-3n4a",       // a・b
+        "xn--ngb2j6q",       // both sets of Arabic digits
+        "xn--ab-j1t",        // a non-joiner between Latin letters
+        "xn--ab-m1t",        // a joiner between Latin letters
+    ];
+    assert_eq!(install(r#"{"format":"hostname"}"#, &["format=check"]), Ok(vec![]));
+    let passes = |label: &str| refusal(&format!(r#""www.{label}.example""#)).is_none();
+    valid.iter().for_each(|label| assert!(passes(label), "{label}"));
+    invalid.iter().for_each(|label| assert!(!passes(label), "{label}"));
+}
+
+#[test]
 fn each_ignored_keyword_gets_one_remark_with_its_remedy() {
     let schema = r##"{"$schema":"http://json-schema.org/draft-07/schema#","type":"object","properties":{
         "a":{"format":"uuid","nullable":true,"maxlength":3},

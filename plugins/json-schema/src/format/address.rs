@@ -1,5 +1,6 @@
 //! The addresses of hosts (RFC 1123) and of mailboxes (RFC 5321).
 
+use super::idna;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const HOSTNAME_MAX: usize = 253;
@@ -13,11 +14,10 @@ pub(super) fn is_ipv6(text: &str) -> bool {
     text.parse::<Ipv6Addr>().is_ok()
 }
 
-/// Does not decode labels that begin with `xn--`, because their rules need the tables of IDNA.
 pub(super) fn is_hostname(text: &str) -> bool {
     let is_label = |label: &str| {
         let has_edges = (1..=LABEL_MAX).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-');
-        has_edges && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        has_edges && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') && idna::accepts(label)
     };
     text.len() <= HOSTNAME_MAX && text.split('.').all(is_label)
 }
