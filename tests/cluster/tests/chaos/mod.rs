@@ -80,7 +80,7 @@ async fn run(seed: u64, goes_on: impl Fn(usize) -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_and_diagnoses_are_right_with_a_fixed_seed() {
-    run(1, |rounds| rounds < 5).await;
+    run(1, |rounds| rounds < 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

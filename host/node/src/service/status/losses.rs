@@ -14,7 +14,9 @@ fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Los
     let name = &keyspace.name;
     let cause = match Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ") {
         owners if owners.is_empty() => "their owners were declared dead".to_owned(),
-        owners => format!("a whole write quorum had damage there. The damaged stores are kept on {owners}"),
+        owners => {
+            format!("a whole write quorum had a damaged or an empty disk there: {owners}. They keep any damaged stores")
+        }
     };
     let requests = if keyspace.is_linearizable() { ", and linearizable requests fail in those partitions" } else { "" };
     let text = format!(
