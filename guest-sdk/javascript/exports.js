@@ -11,25 +11,30 @@ const FUNCTIONS = {
   crdt: ["describe", "update", "merge", "query", "validate", "sample"],
   meaning: ["of"],
   trimming: ["dropBefore"],
+  documents: ["replacement"],
   configured: ["check"],
 };
 /** The functions whose contract has an error result. What they throw is a refusal, and no trap. */
-const MAY_REFUSE = new Set(["update", "merge", "query", "validate", "of", "dropBefore", "check", "prepare"]);
+const MAY_REFUSE = new Set("update merge query validate of dropBefore replacement check prepare".split(" "));
 
 /**
  * @param {Record<string, Interface | undefined>} plugin the module plugin.js
  * @param {object} world what the build has added to the world of the component
  * @param {boolean} world.exportsMeaning
  * @param {boolean} world.exportsTrimming
+ * @param {boolean} world.exportsDocuments
  * @param {boolean} world.exportsCheck
  * @param {typeof mks.parameter | null} world.getParameter
  */
-export function wrap(plugin, { exportsMeaning, exportsTrimming, exportsCheck, getParameter }) {
+export function wrap(plugin, { exportsMeaning, exportsTrimming, exportsDocuments, exportsCheck, getParameter }) {
   if (plugin.crdt && plugin.meaning && !exportsMeaning) {
     throw new Error("the build did not find `meaning`. Define it in plugin.js with `export const meaning =`");
   }
   if (plugin.crdt && plugin.trimming?.dropBefore && !exportsTrimming) {
     throw new Error("the build did not find `trimming`. Define it in plugin.js with `export const trimming =`");
+  }
+  if (plugin.crdt && plugin.documents?.replacement && !exportsDocuments) {
+    throw new Error("the build did not find `documents`. Define it in plugin.js with `export const documents =`");
   }
   if (plugin.configured?.check && !exportsCheck) {
     throw new Error("the build did not find both `export const configured =` and `mks.parameter` in plugin.js");

@@ -56,6 +56,11 @@ declare namespace mks {
     dropBefore(state: Uint8Array, cutoff: bigint): Uint8Array;
   }
 
+  /** Returns the operation that replaces the whole value, so that the data type takes puts and gets. */
+  interface Documents {
+    replacement(value: Uint8Array): Uint8Array;
+  }
+
   /** One value with its partition key and its sort key. */
   type Row = { key: Uint8Array; sort: Uint8Array; value: Uint8Array };
   type Finding = { tag: "keep" } | { tag: "reject"; val: string } | { tag: "replace"; val: Uint8Array };

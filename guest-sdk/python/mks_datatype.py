@@ -14,6 +14,8 @@ if hasattr(plugin, "meaning") != mks_project.EXPORTS_MEANING:
     raise ImportError("the build can't tell whether to export `meaning`. Define it in plugin.py with `def meaning(`")
 if hasattr(plugin, "drop_before") != mks_project.EXPORTS_TRIMMING:
     raise ImportError("the build can't tell whether to export `drop_before`. Define it with `def drop_before(`")
+if hasattr(plugin, "put_operation") != mks_project.EXPORTS_DOCUMENTS:
+    raise ImportError("the build can't tell whether to export `put_operation`. Define it with `def put_operation(`")
 
 Configured = mks_runtime.Configured
 
@@ -57,3 +59,8 @@ class Meaning:
 class Trimming:
     def drop_before(self, state: bytes, cutoff: int) -> bytes:
         return answer(lambda: as_bytes("the result of drop_before", plugin.drop_before(state, cutoff)))
+
+
+class Documents:
+    def replacement(self, value: bytes) -> bytes:
+        return answer(lambda: as_bytes("the result of put_operation", plugin.put_operation(value)))

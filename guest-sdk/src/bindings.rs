@@ -26,6 +26,9 @@ pub mod meanings;
 pub mod trimmable;
 
 #[rustfmt::skip]
+pub mod replaceable;
+
+#[rustfmt::skip]
 pub mod inspector;
 
 /// The import of parameters. A component has it only if its code reads a parameter.

@@ -52,6 +52,7 @@
 
 use crate::bindings::datatype::exports::my_key_store::datatype::crdt;
 use crate::bindings::datatype::my_key_store::common::types::Info;
+use crate::bindings::replaceable::exports::my_key_store::documents::documents;
 use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
 use crate::bindings::trimmable::exports::my_key_store::trimming::trimming;
 use crate::codec::{Malformed, Reader, Writer};
@@ -175,6 +176,17 @@ pub trait Trimming: DataType {
     /// Removes the content of all updates whose [`Context::now`] was below `cutoff`. This must commute with
     /// [`State::join`].
     fn drop_before(state: &mut Self::State, cutoff: u64);
+}
+
+/// A data type whose value can also be written and read as a whole, so that its keyspaces take puts and gets. A get
+/// returns the answer to the empty question. Export it with [`export_documents!`](crate::export_documents).
+pub trait Documents {
+    /// Returns the operation that replaces the whole value by `value`. A get must then return a value whose
+    /// replacement changes nothing.
+    ///
+    /// # Errors
+    /// If the value is invalid. The client receives the error text.
+    fn replacement(value: &[u8]) -> Result<Vec<u8>, String>;
 }
 
 /// Splits an operation or query of the form `word` or `word rest` at its first space. The built-in data types use this
@@ -325,6 +337,12 @@ impl<D: Trimming> trimming::Guest for Exported<D> {
     }
 }
 
+impl<D: Documents> documents::Guest for Exported<D> {
+    fn replacement(value: Vec<u8>) -> Result<Vec<u8>, String> {
+        D::replacement(&value)
+    }
+}
+
 /// Exports a type that implements [`data_type::DataType`](crate::data_type::DataType) as the component's data type.
 ///
 /// Use it once per crate. On native targets, it only checks that the type implements the trait.
@@ -381,6 +399,24 @@ macro_rules! export_trimming {
             use super::*;
             type Exported = $crate::data_type::Exported<$data_type>;
             $crate::bindings::trimmable::export!(Exported with_types_in $crate::bindings::trimmable);
+        }
+    };
+}
+
+/// Exports [`data_type::Documents`](crate::data_type::Documents). Use it once per crate, beside the macro that exports
+/// the data type. On native targets, it only checks that the type implements the trait.
+#[macro_export]
+macro_rules! export_documents {
+    ($data_type:ty) => {
+        const _: () = {
+            const fn fits<D: $crate::data_type::Documents>() {}
+            fits::<$data_type>();
+        };
+        #[cfg(target_arch = "wasm32")]
+        mod __mks_export_documents {
+            use super::*;
+            type Exported = $crate::data_type::Exported<$data_type>;
+            $crate::bindings::replaceable::export!(Exported with_types_in $crate::bindings::replaceable);
         }
     };
 }

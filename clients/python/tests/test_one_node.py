@@ -154,6 +154,17 @@ def test_a_document_takes_patches_and_answers_pointers(keyspace):
         client.map("k").value()
 
 
+def test_a_document_is_a_value_and_a_patch_takes_a_condition(keyspace):
+    client = keyspace("--datatype", "json", "--linearizable")
+    client.put_many({"a": '{"b": 1.50, "a": null}', "b": "[]"})
+    first, _ = client.get_many(["a", "b"])
+    assert first.text == '{"a":null,"b":1.50}'
+    client.document("a").patch({"c": 1}, if_revision=first.revision)
+    with pytest.raises(errors.ConditionFailed):
+        client.document("a").patch({"c": 2}, if_revision=first.revision)
+    assert client.document("a").get("/c") == 1
+
+
 def test_a_filter_selects_keys_and_fields(cluster, client):
     name = cluster.keyspace("--durability", "os")
     client = client.keyspace(name)

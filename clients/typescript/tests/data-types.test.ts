@@ -47,6 +47,16 @@ test("a document takes patches and answers pointers", async () => {
   assert.deepEqual([await order.get("/items/0"), await order.get("/absent")], [1.5, null]);
 });
 
+test("a document is a value, and a patch takes a condition", async () => {
+  using client = await newKeyspace({ dataType: "json", linearizable: true });
+  const { revision } = await client.put("k", '{"b": 1.50, "a": null}');
+  assert.equal((await client.get("k")).text, '{"a":null,"b":1.50}');
+  const order = client.document("k");
+  await order.patch({ c: 1 }, { ifRevision: revision });
+  await assert.rejects(order.patch({ c: 2 }, { ifRevision: revision }), { reason: "CONDITION_FAILED" });
+  assert.equal(await order.get("/c"), 1);
+});
+
 test("a document changes no value in silence", async () => {
   class Money {
     readonly #cents = 5;

@@ -67,6 +67,8 @@ pub mod exports {
                     ///
                     /// It must `get` every parameter that the plugin knows. The host refuses a parameter that it has not read, as a
                     /// misspelled name would otherwise have no effect.
+                    ///
+                    /// What it prints with `debug.print` is shown to the operator who installs the plugin.
                     #[allow(async_fn_in_trait)]
                     fn check() -> Result<(), _rt::String>;
                 }

@@ -46,7 +46,8 @@ pub mod exports {
         pub mod inspector {
             /// An inspector looks at values, and decides about one request. Its result is never stored, so it has no laws.
             ///
-            /// - As the *validator* of a keyspace, it gets the value of each put before anything is written.
+            /// - As the *validator* of a keyspace, it gets the value of each put before anything is written. With a data type, it
+            ///   gets the whole value that each write would leave.
             /// - As the *filter* of a range, a scan or a watch, it gets the values that a client would otherwise receive.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod inspect {

@@ -173,7 +173,7 @@ async fn finish(
 fn values_of(answer: &Answer) -> Vec<Bytes> {
     match answer {
         Answer::Found { versions, .. } => versions.iter().filter_map(|version| version.value.clone()).collect(),
-        Answer::Viewed { answer } => answer.iter().cloned().collect(),
+        Answer::Viewed { answer, .. } => answer.iter().cloned().collect(),
         _ => Vec::new(),
     }
 }

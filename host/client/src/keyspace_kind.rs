@@ -21,6 +21,7 @@ impl Client {
             // Other keyspaces reject conditions, so a retry is safe in any keyspace.
             Operation::PutIf(_)
             | Operation::DeleteIf(_)
+            | Operation::ApplyIf(_)
             | Operation::Touch(TouchRequest { condition: Some(_), .. })
             | Operation::PutKeepingTtl(PutKeepingTtlRequest { condition: Some(_), .. }) => {
                 if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {

@@ -16,10 +16,10 @@ use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, Condition,
-    DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest, GetResponse,
-    GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse,
-    TouchRequest, ViewRequest, ViewResponse, WriteResponse,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse,
+    Condition, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest,
+    GetResponse, GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest,
+    RangeResponse, TouchRequest, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -229,6 +229,14 @@ impl Client {
     /// As for [`Self::apply`]. Nothing is written if the question is rejected.
     pub async fn apply_and_view(&self, request: ApplyAndViewRequest) -> Result<ApplyResponse, Error> {
         self.call_typed(Operation::ApplyAndView(request)).await
+    }
+
+    /// Applies an operation like [`Self::apply`] if its condition holds. The keyspace must be linearizable.
+    ///
+    /// # Errors
+    /// As for [`Self::put_if`], and when the operation is rejected.
+    pub async fn apply_if(&self, request: ApplyIfRequest) -> Result<ApplyResponse, Error> {
+        self.call_typed(Operation::ApplyIf(request)).await
     }
 
     async fn call_typed(&self, operation: Operation) -> Result<ApplyResponse, Error> {

@@ -27,8 +27,8 @@ pub struct BadToken;
 /// be wrong if it went on with another.
 #[must_use]
 pub fn salt(cluster: u128, filter: Option<&Filter>) -> u128 {
-    let Some(Filter { plugin, argument }) = filter else { return cluster };
-    let hash = QueryChecksum::new(cluster, &[&plugin.0, argument]).0.finalize();
+    let Some(Filter { plugin, argument, shows_refused }) = filter else { return cluster };
+    let hash = QueryChecksum::new(cluster ^ u128::from(*shows_refused), &[&plugin.0, argument]).0.finalize();
     u128::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
 }
 

@@ -9,6 +9,10 @@ use std::collections::BTreeMap;
 /// The filter of a request that names none.
 pub const DEFAULT_FILTER: &str = "json-select";
 
+/// Before the name of a validator, this names the filter that returns what the validator refuses. Earlier releases know
+/// no such filter, so they can't return the accepted values instead.
+pub const REFUSED_BY: &str = "refused-by:";
+
 /// The comparisons, each with its operator in the argument of `json-select`. Longer signs come first.
 const COMPARISONS: [(&str, &str); 7] =
     [("==", "in"), ("!=", "not_in"), ("<=", "lte"), (">=", "gte"), ("=", "in"), ("<", "lt"), (">", "gt")];
@@ -57,11 +61,45 @@ impl FilterOptions {
     }
 }
 
+/// Whether a pointer in the argument of `json-select` has the token `*`.
+#[must_use]
+pub fn searches_arrays(argument: &[u8]) -> bool {
+    let parts = parts_of(argument);
+    let part = |name| parts.get(name).map_or("", |part| part.get());
+    let conditions: BTreeMap<String, &RawValue> = serde_json::from_str(part("where")).unwrap_or_default();
+    let fields: Vec<String> = serde_json::from_str(part("fields")).unwrap_or_default();
+    conditions.keys().chain(&fields).any(|pointer| has_star(pointer))
+}
+
+/// Whether the filter is `json-select`, and returns only some fields of each value.
+#[must_use]
+pub fn chooses_fields(Filter { plugin, argument }: &Filter) -> bool {
+    ["", DEFAULT_FILTER].contains(&plugin.as_str()) && parts_of(argument).contains_key("fields")
+}
+
+fn parts_of(argument: &[u8]) -> BTreeMap<String, &RawValue> {
+    serde_json::from_slice(argument.strip_prefix("\u{feff}".as_bytes()).unwrap_or(argument)).unwrap_or_default()
+}
+
+fn has_star(pointer: &str) -> bool {
+    pointer.split('/').any(|token| token == "*")
+}
+
 /// Builds the JSON as text, so that numbers keep their digits.
 fn where_json(conditions: &[String]) -> Result<String, String> {
     let mut fields: BTreeMap<&str, BTreeMap<&str, Vec<String>>> = BTreeMap::new();
+    let comparison = |(operator, operands): (&str, Vec<String>)| match operator {
+        "in" | "not_in" | "all" => format!(r#""{operator}":[{}]"#, operands.join(",")),
+        _ => format!(r#""{operator}":{}"#, operands.concat()),
+    };
     for condition in conditions {
         let (field, operator, operands) = parse(condition)?;
+        // Different items of an array can meet the same comparison.
+        if has_star(field) && operator != "not_in" {
+            let all = fields.entry(field).or_default().entry("all").or_default();
+            all.push(format!("{{{}}}", comparison((operator, operands))));
+            continue;
+        }
         let known = fields.entry(field).or_default().entry(operator).or_default();
         if !known.is_empty() && operator != "not_in" {
             return Err(format!(
@@ -72,10 +110,6 @@ fn where_json(conditions: &[String]) -> Result<String, String> {
         }
         known.extend(operands);
     }
-    let comparison = |(operator, operands): (&str, Vec<String>)| match operator {
-        "in" | "not_in" => format!(r#""{operator}":[{}]"#, operands.join(",")),
-        _ => format!(r#""{operator}":{}"#, operands.concat()),
-    };
     let field = |(field, comparisons): (&str, BTreeMap<_, _>)| {
         format!("{}:{{{}}}", quoted(field), comparisons.into_iter().map(comparison).collect::<Vec<_>>().join(","))
     };
@@ -165,6 +199,7 @@ mod tests {
             (&["/state == in work "], r#""/state":{"in":["in work"]}"#),
             (&["/id=12345678901234567890123"], r#""/id":{"in":[12345678901234567890123,"12345678901234567890123"]}"#),
             (&[r#"/id="7""#], r#""/id":{"in":["7"]}"#),
+            (&["/tags/*=a", "/tags/*=b"], r#""/tags/*":{"all":[{"in":["a"]},{"in":["b"]}]}"#),
             (&["/zip=01234"], r#""/zip":{"in":["01234"]}"#),
             (&["/a!=x", "/a!=null"], r#""/a":{"not_in":["x",null,"null"]}"#),
             (&["/total>=1.50", "/total<9"], r#""/total":{"gte":1.50,"lt":9}"#),
@@ -176,6 +211,12 @@ mod tests {
             assert_eq!(argument(conditions, &[]).unwrap(), format!(r#"{{"where":{{{expected}}}}}"#));
         }
         assert_eq!(argument(&[], &["/a, /b/c", "/d"]).unwrap(), r#"{"fields":["/a","/b/c","/d"]}"#);
+    }
+
+    #[test]
+    fn only_a_whole_token_of_a_pointer_searches_arrays() {
+        let arguments = [r#"{"where":{"/a/*/b":1}}"#, r#"{"fields":["/\u002a"]}"#, r#"{"where":{"/a*":"/*"}}"#, "/*"];
+        assert_eq!(arguments.map(|argument| searches_arrays(argument.as_bytes())), [true, true, false, false]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod fault;
 pub mod warning;
 pub mod cursor;
 pub mod token;
+pub mod json;
 pub mod items;
 pub mod input;
 pub mod pack;

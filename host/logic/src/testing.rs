@@ -412,7 +412,15 @@ impl DataTypes for Tallies {
     }
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], _: &Bytes) -> Result<Bytes, TypeError> {
-        self.join(data_type, states)
+        let state = self.join(data_type, states)?;
+        // After a put, the value is that of the put with the greatest dot.
+        let text = String::from_utf8_lossy(&state);
+        let put = text.lines().rev().find_map(|line| Some(line.split_once(" put ")?.1.to_owned()));
+        Ok(put.map_or_else(|| state.clone(), Bytes::from))
+    }
+
+    fn replacement(&self, _: ResolverHash, value: &Bytes) -> Result<Bytes, TypeError> {
+        Ok([b"put ", &value[..]].concat().into())
     }
 }
 

@@ -9,7 +9,7 @@ use super::hex;
 use super::laws::{self, Arrival, LawReport, LawReports};
 use super::logs::Logs;
 use super::shadows::Shadows;
-use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
+use mks_logic::cluster::{DOCUMENTS_LEVEL, Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, ResolverHash, Role};
 use mks_sandbox::check::Broken;
 use mks_sandbox::check::samples::{self, SamplesError};
@@ -248,6 +248,12 @@ impl Plugins {
         self.sandbox.parameters(hash)
     }
 
+    /// What a plugin has remarked about its parameters.
+    #[must_use]
+    pub fn remarks(&self, hash: ResolverHash) -> Vec<String> {
+        self.sandbox.remarks(hash)
+    }
+
     /// Whether a plugin was built with an old JavaScript engine that rounds 64-bit timestamps. Such a plugin must be
     /// rebuilt.
     #[must_use]
@@ -368,7 +374,7 @@ impl Plugins {
     /// Loads a new keyspace's built-in CRDT plugin ahead of use. Otherwise the first operations could block the writer
     /// thread while the plugin compiles.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
-        if keyspace.role != Role::DataType {
+        if !keyspace.typed() {
             return;
         }
         let plugins = Arc::clone(self);
@@ -381,6 +387,16 @@ impl Plugins {
         drop(tokio::task::spawn_blocking(load).await);
     }
 
+    /// The role of a keyspace with this data type, in a cluster at `level`.
+    #[must_use]
+    pub fn role_of_type(&self, data_type: ResolverHash, level: u32) -> Role {
+        let has_documents = || match self.sandbox.data_type(data_type) {
+            Some(loaded) => loaded.has_documents(),
+            None => self.builtins().component(data_type).is_some_and(mks_sandbox::exports_documents),
+        };
+        if level >= DOCUMENTS_LEVEL && has_documents() { Role::DocumentType } else { Role::DataType }
+    }
+
     fn install(&self, name: &str, role: Role, bytes: &[u8]) -> Result<(), SandboxError> {
         if rounds_numbers(bytes) {
             self.rounding.lock().insert(hash_of(bytes));
@@ -389,7 +405,7 @@ impl Plugins {
             Role::Resolver | Role::ReadMerger | Role::WriteMerger => {
                 self.sandbox.install_resolver(name, bytes).map(drop)
             }
-            Role::DataType => self.sandbox.install_data_type(name, bytes).map(drop),
+            Role::DataType | Role::DocumentType => self.sandbox.install_data_type(name, bytes).map(drop),
             Role::Inspector => self.sandbox.install_inspector(name, bytes).map(drop),
         }
     }

@@ -52,6 +52,8 @@ impl Plugins {
                 // unreadable. Skip the remaining sampled values.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
+                // A query runs no validator.
+                Err(TypeError::Invalid(_) | TypeError::Validator(_)) => {}
             }
         }
         Ok(tried)

@@ -118,6 +118,7 @@ impl Inspector {
         loader.check_parameters(&info.name, &loaded, &inspector.component, memory_bytes)?;
         // The name decides, because a cluster keeps the build of an earlier release after an upgrade.
         inspector.idle = loader.builtins.has_inspector(&info.name).then(|| Arc::clone(idle));
+        inspector.activity.keep_remarks();
         inspector.name = info.name;
         inspector.version = loaded.version(info.version);
         Ok(inspector)

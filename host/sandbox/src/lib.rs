@@ -38,7 +38,7 @@ mod shadow;
 pub use builtin::{Builtin, Builtins, builtin_filter_id};
 pub use components::Components;
 pub use counters::{CallCounters, PluginCounters, ResolverCounters, SandboxCounters};
-pub use data_type::{DataType, DataTypeError, Effect, STATES_MAX};
+pub use data_type::{DataType, DataTypeError, Effect, STATES_MAX, exports_documents};
 pub use deletes::{declare_erasing, declares_erasing};
 pub use error::SandboxError;
 pub use inspector::Inspector;

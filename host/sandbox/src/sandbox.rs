@@ -222,7 +222,7 @@ impl Sandbox {
         }
         match role {
             Role::Resolver | Role::ReadMerger | Role::WriteMerger => self.load_resolver(source, bytes, true).map(drop),
-            Role::DataType => self.load_data_type(source, bytes, true).map(drop),
+            Role::DataType | Role::DocumentType => self.load_data_type(source, bytes, true).map(drop),
             Role::Inspector => self.install_inspector(source, bytes).map(drop),
         }
     }
@@ -557,6 +557,10 @@ impl DataTypes for Sandbox {
 
     fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
         self.data_type_or_builtin(data_type)?.drop_before(state, cutoff)
+    }
+
+    fn replacement(&self, data_type: ResolverHash, value: &Bytes) -> Result<Bytes, TypeError> {
+        self.data_type_or_builtin(data_type)?.replacement(value)
     }
 
     fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {

@@ -10,7 +10,7 @@ mod encoding;
 
 use field::Nulls;
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Change, Context, DataType, Trimming};
+use mks_guest_sdk::data_type::{Change, Context, DataType, Documents, Trimming};
 
 pub use document::{Document, REMOVALS_MAX};
 pub use text::DEPTH_MAX;
@@ -29,9 +29,10 @@ impl DataType for Json {
     fn update(context: &Context, state: &Document, op: &[u8]) -> Result<Change<Document>, String> {
         let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8")?;
         let (json, nulls) = op.strip_prefix("replace").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
+        let json = text::minified(json, r#"Send a merge patch such as {"state":"open"}, or `replace DOCUMENT`"#)?;
         // A delta could not say which writes it overrides, so the new state takes its place.
         let mut document = state.clone();
-        document.change(context, &text::minified(json)?, nulls)?;
+        document.change(context, &json, nulls)?;
         Ok(Change::silent(document))
     }
 
@@ -53,6 +54,13 @@ impl Trimming for Json {
     }
 }
 
+impl Documents for Json {
+    fn replacement(value: &[u8]) -> Result<Vec<u8>, String> {
+        let json = std::str::from_utf8(value).map_err(|_| "JSON must be text in UTF-8")?;
+        Ok(format!("replace {}", text::minified(json, "The value of a put must be a JSON document")?).into())
+    }
+}
+
 /// Returns JSON with few different names, so that patches often meet.
 fn sample_value(random: &mut Random, depth: u64) -> String {
     if random.below(12) > 4 * depth {
@@ -65,3 +73,4 @@ fn sample_value(random: &mut Random, depth: u64) -> String {
 
 mks_guest_sdk::export_data_type!(Json);
 mks_guest_sdk::export_trimming!(Json);
+mks_guest_sdk::export_documents!(Json);

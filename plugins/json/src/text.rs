@@ -6,12 +6,10 @@ use std::collections::BTreeMap;
 /// The most objects and arrays that may lie within each other.
 pub const DEPTH_MAX: usize = 64;
 
-/// Validates `json`, and removes the whitespace between its tokens.
-pub(crate) fn minified(json: &str) -> Result<String, String> {
+/// Validates `json`, and removes the whitespace between its tokens. `remedy` ends the error for other text.
+pub(crate) fn minified(json: &str, remedy: &str) -> Result<String, String> {
     let json = json.strip_prefix('\u{feff}').unwrap_or(json);
-    serde_json::from_str::<&RawValue>(json).map_err(|error| {
-        format!("this is no JSON ({error}). Send a merge patch such as {{\"state\":\"open\"}}, or `replace DOCUMENT`")
-    })?;
+    serde_json::from_str::<&RawValue>(json).map_err(|error| format!("this is no JSON ({error}). {remedy}"))?;
     let mut minified = String::with_capacity(json.len());
     let (mut depth, mut is_in_string, mut is_escaped) = (0, false, false);
     for character in json.chars() {

@@ -1,7 +1,7 @@
 //! What operations do to a document, alone and beside concurrent ones.
 
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Context, DataType, State, Trimming, decode, encode};
+use mks_guest_sdk::data_type::{Context, DataType, Documents, State, Trimming, decode, encode};
 use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_data_type};
 use mks_plugin_json::{DEPTH_MAX, Document, Json, REMOVALS_MAX};
 use serde_json::{Map, Value};
@@ -24,6 +24,16 @@ fn apply(document: &mut Document, node: u64, now: u64, operation: &str) {
 
 fn shown(document: &Document) -> String {
     String::from_utf8(Json::query(document, b"").unwrap()).unwrap()
+}
+
+#[test]
+fn a_put_replaces_the_document_and_keeps_its_nulls() {
+    let mut document = Document::default();
+    apply(&mut document, 1, 10, r#"{"old": 1}"#);
+    let operation = Json::replacement(br#" {"b": null, "a": 1.50} "#).unwrap();
+    apply(&mut document, 2, 20, str::from_utf8(&operation).unwrap());
+    assert_eq!(shown(&document), r#"{"a":1.50,"b":null}"#);
+    assert!(Json::replacement(b"replace {}").unwrap_err().contains("must be a JSON document"));
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn a_json_document_is_patched_and_read_at_the_url_of_its_key() {
         ("orders", "content-type: application/json-patch+json", "[]", 415, "merge-patch+json"),
         ("orders", "if-match: *", "{}", 400, "linearizable"),
         ("orders", MERGE_PATCH, "{by: 1}", 400, "no JSON"),
-        ("orders", MERGE_PATCH, "replace {}", 400, "/apply/"),
+        ("orders", MERGE_PATCH, "replace {}", 400, "PUT it"),
         ("default", MERGE_PATCH, "{}", 400, "--datatype json"),
     ] {
         let refused = patch(&url(1, keyspace), header, body);

@@ -41,8 +41,10 @@ const fn options(kind: Kind) -> &'static str {
         Kind::Siblings => "--resolver keep-siblings",
         Kind::MergeAtRead => "--resolver lines",
         Kind::DataType => "--datatype words",
+        Kind::Documents => "--datatype json",
         Kind::Linearizable => "--linearizable",
         Kind::LinearizableDataType => "--datatype words --linearizable",
+        Kind::LinearizableDocuments => "--datatype json --linearizable",
     }
 }
 
@@ -72,6 +74,7 @@ impl Subject<'_> {
     fn use_of(&self, feature: Feature) -> (String, &'static str) {
         let (commands, printed) = match feature {
             Feature::Put | Feature::Get => ("mks put $k 7; mks get $k 2>/dev/null", "7"),
+            Feature::Operation if self.kind.has(Feature::Put) => ("mks apply $k 7; mks view $k", "7"),
             Feature::Operation => ("mks apply $k add 7; mks view $k", "7"),
             Feature::Delete if self.kind.has(Feature::Context) => {
                 ("write 7; mks del $k --context $(context); echo [$(value)]", "[]")
@@ -95,11 +98,6 @@ impl Subject<'_> {
             }
             Feature::Sloppy if !self.kind.has(feature) => ("mks del $k --sloppy", ""),
             Feature::Sloppy => ("write 7 --sloppy; value", "7"),
-            Feature::Validator => (
-                "mks keyspace alter $name --validator json-schema --param 'schema={\"minimum\": 8}'\n\
-                 mks put $k 7 2>&1 || true",
-                "[VALUE_REFUSED]",
-            ),
         };
         let commands = if feature == Feature::Get && !self.kind.has(feature) { "mks get $k" } else { commands };
         (self.script(&format!("{feature:?}"), commands), printed)
@@ -112,6 +110,12 @@ impl Subject<'_> {
         }
         let text = succeeds(self.cluster, &commands);
         assert!(text.ends_with(printed), "{:?}, {feature:?}: {text}", self.kind);
+    }
+
+    fn check_validator(&self) {
+        let alter = r#"mks keyspace alter $name --validator json-schema --param 'schema={"not": {}}'"#;
+        let write = if self.kind.has(Feature::Put) { "mks put $k 7" } else { "mks apply $k add 7" };
+        fails(self.cluster, &self.script("validated", &format!("{alter}; {write}")), "[VALUE_REFUSED]");
     }
 
     fn check_in_quarantine(&self) {
@@ -147,8 +151,7 @@ async fn each_cell_of_the_table_works_or_is_refused_with_the_way_that_works() {
     }
     installs(&cluster, "mks keyspace create first --validator json-schema --param 'schema={\"minimum\": 8}'");
     cluster.wait_same_epoch().await;
-    // A validator would refuse the values of the other tests, so it comes last.
-    for feature in Feature::ALL.into_iter().filter(|feature| *feature != Feature::Validator) {
+    for feature in Feature::ALL {
         subjects.iter().for_each(|subject| subject.check(feature));
     }
 
@@ -159,10 +162,12 @@ async fn each_cell_of_the_table_works_or_is_refused_with_the_way_that_works() {
     };
     quarantine("--quarantine test");
     cluster.wait_same_epoch().await;
-    let is_uploaded =
-        |subject: &&Subject<'_>| ![Kind::LastWriteWins, Kind::Siblings, Kind::Linearizable].contains(&subject.kind);
+    let built_in =
+        [Kind::LastWriteWins, Kind::Siblings, Kind::Linearizable, Kind::Documents, Kind::LinearizableDocuments];
+    let is_uploaded = |subject: &&Subject<'_>| !built_in.contains(&subject.kind);
     subjects.iter().filter(is_uploaded).for_each(Subject::check_in_quarantine);
     quarantine("--release");
     cluster.wait_same_epoch().await;
-    subjects.iter().for_each(|subject| subject.check(Feature::Validator));
+    // A validator would refuse the values of the other tests, so it comes last.
+    subjects.iter().for_each(Subject::check_validator);
 }

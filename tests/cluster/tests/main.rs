@@ -23,6 +23,7 @@ mod deleting;
 mod demo;
 mod deploy;
 mod dns;
+mod documents;
 mod dropping;
 mod engines;
 mod erasing;

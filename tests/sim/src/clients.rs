@@ -375,7 +375,7 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        Ok(Answer::Viewed { answer }) => {
+        Ok(Answer::Viewed { answer, .. }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
             event.ended = Some(now_us);
         }

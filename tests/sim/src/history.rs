@@ -70,6 +70,8 @@ pub struct RegisterEvent {
     pub seen: Option<ShownState>,
     /// Whether the request ended with an error which promises that nothing was changed.
     pub is_void: bool,
+    /// Whether the request replaces a whole document.
+    pub replaces: bool,
 }
 
 /// The state of a key that a reply showed.

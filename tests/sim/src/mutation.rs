@@ -295,6 +295,10 @@ mutations! {
     RemovedValidatorAsked, "removed-validator-asked";
     /// Injected bug: a node drops a hint whose value a later validator refuses.
     HintValidated, "hint-validated";
+    /// Injected bug: only the puts of documents are validated, and not what an operation leaves.
+    OperationUnvalidated, "operation-unvalidated";
+    /// Injected bug: an operation ignores its condition.
+    OperationUnconditional, "operation-unconditional";
     /// Injected bug: each owner filters its own page, so a stale value that matches hides a newer one that does not.
     FilterBeforeMerge, "filter-before-merge";
     /// Injected bug: a watch does not report that a key has left its filter.

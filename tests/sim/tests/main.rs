@@ -26,6 +26,8 @@ const ILLNESS_DIVISOR: u64 = 10;
 const TOUCHES_DIVISOR: u64 = 12;
 /// The number of runs with validators and filters is that of the other runs, divided by this number.
 const INSPECTORS_DIVISOR: u64 = 5;
+/// The number of runs with documents is that of the other runs, divided by this number.
+const DOCUMENTS_DIVISOR: u64 = 16;
 /// The number of runs with erasing deletes is that of the other runs, divided by this number.
 const ERASURE_DIVISOR: u64 = 5;
 /// The number of runs with damaged stores is that of the other runs, divided by this number.
@@ -137,6 +139,11 @@ fn fixed_seeds_that_lose_the_majority_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_documents_hold() {
+    all_hold(Plan::documents, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / DOCUMENTS_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_validators_and_filters_hold() {
     let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
     let total = all_hold(Plan::inspected, 0, seeds);
@@ -208,6 +215,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
+    all_hold(Plan::documents, from, count / DOCUMENTS_DIVISOR);
     all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);
     all_hold(Plan::damaged, from, count / DAMAGE_DIVISOR);
     all_hold(Plan::recovered, from, count / RECOVERY_DIVISOR);

@@ -482,10 +482,22 @@ class AsyncClient:
         return AsyncLock(self._scope, self._scope.key(key), ttl, wait)
 
     async def apply(
-        self, key: Key, operation: Data, *, ttl: Duration | None = None, request_id: UUID | None = None
+        self,
+        key: Key,
+        operation: Data,
+        *,
+        ttl: Duration | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        if_revision: int | None = None,
+        request_id: UUID | None = None,
     ) -> Written:
-        """Applies an operation of the keyspace's data type, such as `add 3`. It counts once, also if it is retried."""
-        return await _data_types.apply(self._scope, self._scope.key(key), operation, ttl, request_id)
+        """Applies an operation of the keyspace's data type, such as `add 3`. It counts once, also if it is retried.
+
+        The conditions are those of `put`, and need a linearizable keyspace.
+        """
+        condition = to_condition(if_absent, if_present, if_revision)
+        return await _data_types.apply(self._scope, self._scope.key(key), operation, ttl, request_id, condition)
 
     async def apply_and_view(
         self,

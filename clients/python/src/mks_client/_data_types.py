@@ -5,24 +5,35 @@ import operator
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 from uuid import UUID
 
+from google.protobuf.message import Message
+
 from . import _type_check, errors
-from ._arguments import Data, Duration, checked, to_bytes, ttl_ms
+from ._arguments import Data, Duration, checked, to_bytes, to_condition, ttl_ms
 from ._calls import Call, Repeat, Scope, write_key
 from ._proto import kv
 from ._records import Written
 from ._transport.runtime import KV
 
 
-async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None, request_id: UUID | None) -> Written:
+async def apply(
+    scope: Scope,
+    key: kv.Key,
+    operation: Data,
+    ttl: Duration | None,
+    request_id: UUID | None,
+    condition: kv.Condition | None = None,
+) -> Written:
     options = scope.write_options(request_id, ttl_ms(ttl))
     request = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
-    async with scope.turn(request.options):
-        done = kv.ApplyResponse.FromString(
-            await write_key(scope, KV + "Apply", request, request.options, Repeat.ONCE, key)
-        )
+    method, sent, options = "Apply", cast(Message, request), request.options
+    if condition is not None:
+        conditional = kv.ApplyIfRequest(apply=request, condition=condition)
+        method, sent, options = "ApplyIf", conditional, conditional.apply.options
+    async with scope.turn(options):
+        done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, sent, options, Repeat.ONCE, key))
         scope.keep_token(done.session)
     reply = done.reply if done.HasField("reply") else None
     return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
@@ -74,9 +85,11 @@ class _Value:
             error.request_id = error.request_id or request_id
             raise
 
-    async def _apply(self, operation: str, ttl: Duration | None, request_id: UUID | None) -> None:
+    async def _apply(
+        self, operation: str, ttl: Duration | None, request_id: UUID | None, condition: kv.Condition | None = None
+    ) -> None:
         async with self._checked(request_id) as scope:
-            await apply(scope, self._key, operation, ttl, request_id)
+            await apply(scope, self._key, operation, ttl, request_id, condition)
 
     async def _view(self, question: str = "") -> bytes | None:
         async with self._checked() as scope:
@@ -181,11 +194,22 @@ class AsyncDocument(_Value):
     _method = "document"
 
     async def patch(
-        self, patch: dict[str, Any], *, ttl: Duration | None = None, request_id: UUID | None = None
+        self,
+        patch: dict[str, Any],
+        *,
+        ttl: Duration | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        if_revision: int | None = None,
+        request_id: UUID | None = None,
     ) -> None:
-        """Applies a merge patch: None removes a field, a dict changes its fields, and any other value replaces it."""
+        """Applies a merge patch: None removes a field, a dict changes its fields, and any other value replaces it.
+
+        The conditions are those of a put, and need a linearizable keyspace.
+        """
+        condition = to_condition(if_absent, if_present, if_revision)
         # A patch that is JSON text already would replace the whole document by a string.
-        await self._apply(_to_json(checked(patch, dict, "a patch")), ttl, request_id)
+        await self._apply(_to_json(checked(patch, dict, "a patch")), ttl, request_id, condition)
 
     async def replace(self, document: Any, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Replaces the whole document. Here None is a value."""

@@ -1,19 +1,30 @@
 // Operations and questions of any data type.
 
-import { type Checks, checkOptions, type Data, toBytes } from "../arguments.js";
+import { type Checks, check, checkOptions, type Data, toBytes } from "../arguments.js";
 import { type Applied, withJson } from "../entries.js";
 import { Forbidden, Restoring, UnknownKeyspace } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
-import { CALL, type CallOptions, TTL, type Ttl, WRITE, type WriteOptions } from "../options.js";
+import {
+  BASIS,
+  CALL,
+  type CallOptions,
+  type PutBasis,
+  TTL,
+  type Ttl,
+  toCondition,
+  WRITE,
+  type WriteOptions,
+} from "../options.js";
 import { Kv } from "../transport/methods.js";
 import { type Plan, send } from "./call.js";
 import { ownError, readOptions, type Scope, withSignal, writeOptions } from "./scope.js";
 import type { TypeCheck } from "./type-check.js";
 
-/** A lifetime applies to the whole value. */
-export interface OperationOptions extends WriteOptions, Ttl {}
+/** A lifetime applies to the whole value. Conditions need a linearizable keyspace. */
+export interface OperationOptions extends WriteOptions, Ttl, Omit<PutBasis, "context"> {}
 
-const OPERATION: Checks<OperationOptions> = { ...TTL, ...WRITE };
+const { ifPresent, ifRevision } = BASIS;
+const OPERATION: Checks<OperationOptions> = { ...TTL, ifAbsent: check.boolean, ifPresent, ifRevision, ...WRITE };
 
 /** The value of one key in the keyspace of a data type. */
 export class TypedValue {
@@ -33,7 +44,7 @@ export class TypedValue {
   async apply(operation: Data, given: OperationOptions = {}): Promise<Applied> {
     const request = this.#operation(operation, given);
     const plan = { method: Kv.apply, request, repeat: "deduplicated", options: request.options } as const;
-    const { written, acks, hints, revision, reply } = await this.#send(plan, given);
+    const { written, acks, hints, revision, reply } = await (this.#applyIf(request, given) ?? this.#send(plan, given));
     return withJson({ written, acks, hints, revision, reply });
   }
 
@@ -41,7 +52,7 @@ export class TypedValue {
     const apply = this.#operation(operation, given);
     const request = { apply, question: toBytes(question, "a question") };
     const plan = { method: Kv.applyAndView, request, repeat: "deduplicated", options: apply.options } as const;
-    return (await this.#send(plan, given)).answer;
+    return (await (this.#applyIf(apply, given, request.question) ?? this.#send(plan, given))).answer;
   }
 
   async view(question: Data, given: CallOptions = {}): Promise<Buffer | undefined> {
@@ -50,6 +61,14 @@ export class TypedValue {
     const request = { key: this.#key, question: toBytes(question, "a question"), options };
     const plan = { method: Kv.view, request, repeat: "read", options, absent: () => undefined } as const;
     return (await this.#send(plan, given))?.answer;
+  }
+
+  /** Undefined if the operation has no condition. */
+  #applyIf(apply: kv.ApplyRequest, given: OperationOptions, question?: Buffer): Promise<kv.ApplyResponse> | undefined {
+    const condition = toCondition(given);
+    const request = { apply, condition, question };
+    const plan = { method: Kv.applyIf, request, repeat: "deduplicated", options: apply.options } as const;
+    return condition && this.#send(plan, given);
   }
 
   #operation(operation: Data, given: OperationOptions): kv.ApplyRequest {

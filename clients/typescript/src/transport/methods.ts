@@ -62,6 +62,7 @@ export const Kv = {
     session: [12, "applied"],
     isNew: true,
   }),
+  applyIf: ofKv("ApplyIf", kv.ApplyIfRequest, kv.ApplyResponse, { session: [15, "applied"], isNew: true }),
   touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"], isNew: true }),
   putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, {
     session: [14, "written"],

@@ -1,6 +1,7 @@
 //! Checks that a data type (CRDT) obeys laws such as commutativity, on random sequences of operations and messages.
 
 mod trimming;
+mod documents;
 
 use crate::UNREADABLE;
 use crate::coverage::{Coverage, Gap};
@@ -115,6 +116,14 @@ pub trait DataType {
         Err("it does not trim".into())
     }
 
+    /// Returns the operation that replaces the whole value by `value`, or `None` if the data type takes no puts.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the value.
+    fn replacement(&self, _value: &[u8]) -> Option<CallResult<Vec<u8>>> {
+        None
+    }
+
     /// Whether [`Life::Fresh`] resets all hidden state, such as the seeds of hash maps. Equal calls must then return
     /// equal bytes, also from a data type with a meaning. Native code can't promise that.
     fn has_fresh_instances(&self) -> bool {
@@ -193,6 +202,11 @@ impl Timeline {
             (counter, now) = (*latest, *latest);
         }
         Update { node: u64::from(at) + 1, incarnation: 1, counter, now, state, op: &operation.op }
+    }
+
+    /// A time after all updates.
+    fn end(&self) -> u64 {
+        CLOCK_START.saturating_add(self.ticks).saturating_add(self.counter + 1)
     }
 
     /// A time between the first update and the latest one.
@@ -442,6 +456,7 @@ impl<D: DataType> Replicas<'_, D> {
         self.checker.ensure_same([collected, first], law, reason)?;
         self.checker.check_queries(first)?;
         self.checker.check_trimming_of_all(first, self.earliest.as_ref().unwrap_or(first))?;
+        self.checker.check_replacement(self.earliest.as_ref().unwrap_or(first), first, self.timeline.end())?;
         // A library's decoder need not be canonical, and may exhaust its memory on damaged bytes.
         if self.checker.meaning(first)?.is_none() {
             self.checker.check_corrupt_states(first)?;

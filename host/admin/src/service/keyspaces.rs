@@ -40,7 +40,7 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     let majority = state.majority(n, wanted.linearizable());
     check_typed(&wanted)?;
     let (resolver, resolver_hash, role) = match &wanted.data_type {
-        Some(name) => find_plugin(handle, name, Purpose::DataType)?,
+        Some(name) => find_data_type(handle, name)?,
         None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), Purpose::Resolver)?,
     };
     let deletes = wanted.deletes;
@@ -141,7 +141,7 @@ pub(super) fn changed_keyspace(
     let kept = if n == has.n || fills_regions { has } else { state.majority(n, current.is_linearizable()) };
     check_typed(&changes)?;
     let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
-        (Some(name), _) => find_plugin(handle, name, Purpose::DataType)?,
+        (Some(name), _) => find_data_type(handle, name)?,
         (None, Some(name)) => find_plugin(handle, name, Purpose::Resolver)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
@@ -188,7 +188,7 @@ impl Purpose {
     const fn of(role: Role) -> Self {
         match role {
             Role::Resolver | Role::ReadMerger | Role::WriteMerger => Self::Resolver,
-            Role::DataType => Self::DataType,
+            Role::DataType | Role::DocumentType => Self::DataType,
             Role::Inspector => Self::Validator,
         }
     }
@@ -214,6 +214,13 @@ pub(super) fn find_validator(handle: &Handle, name: &str) -> Result<Option<Valid
 /// The validator that a keyspace has in `state`.
 pub(super) fn validator_of(state: &State, id: KeyspaceId) -> Option<Validator> {
     state.validator(id).map(Plugin::full_name).zip(state.validators.get(&id).copied())
+}
+
+/// Finds a data type by name, with the role that it gives a keyspace.
+fn find_data_type(handle: &Handle, name: &str) -> Result<(String, ResolverHash, Role), Fault> {
+    let (name, hash, _) = find_plugin(handle, name, Purpose::DataType)?;
+    let level = handle.epoch_log.watch().borrow().level;
+    Ok((name, hash, handle.plugins.role_of_type(hash, level)))
 }
 
 /// Finds a built-in or installed plugin by name.

@@ -9,6 +9,7 @@ use binding::bound_component;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
+use mks_format::json::fit_parameters;
 use mks_logic::cluster::{Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, PARAMETERS_LEVEL, Plugin, State};
 use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::alter_plugin_request::Change;
@@ -210,7 +211,8 @@ async fn receive_upload(
             if base.is_empty() || total.is_some() || total_bytes > 0 || !piece.is_empty() {
                 return Err(Fault::invalid("parameters need a `base`, and that excludes chunks; nothing was kept"));
             }
-            return Ok((bound_component(handle, &base, &parameters.into_iter().collect()).await?, Arrival::New));
+            let parameters = fit_parameters(parameters.into_iter().collect(), mks_sandbox::parameters::BYTES_MAX);
+            return Ok((bound_component(handle, &base, &parameters).await?, Arrival::New));
         }
         if restored {
             arrival = Arrival::Restored;
@@ -290,7 +292,8 @@ pub(super) fn find_plugin(state: &State, name: &str) -> Result<(ResolverHash, Pl
 fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
     let (calls, conflicts, failures) = plugins.stats(hash);
     let laws = plugins.law_report(hash).filter(|_| plugin.role != Role::Inspector).map(laws_to_wire);
-    let mut here = PluginHere { calls, conflicts, failures, laws, ..PluginHere::default() };
+    let mut here =
+        PluginHere { calls, conflicts, failures, laws, remarks: plugins.remarks(hash), ..PluginHere::default() };
     match plugins.local(hash) {
         LocalStatus::Ready => here.ready = true,
         LocalStatus::Fetching(progress) => here.fetched_bytes = progress.done,

@@ -38,8 +38,8 @@ stored_enum!(
     StoredKind, KeyspaceMode: Plain, Causal, Linearizable, PlainErasing, CausalErasing
 );
 stored_enum!(
-    /// The stored form of [`Role`].
-    StoredRole, Role: Resolver, DataType, ReadMerger, WriteMerger, Inspector
+    /// The stored form of [`Role`]. A backup has only the roles of plugins, which earlier releases can read.
+    StoredRole, Role: Resolver, DataType, ReadMerger, WriteMerger, Inspector, DocumentType
 );
 stored_enum!(
     /// The stored form of [`Durability`].
@@ -72,7 +72,7 @@ impl Definition {
             keyspace.clone();
         let durability = durability.into();
         let kind = mode.into();
-        let role = role.into();
+        let role = role.of_plugin().into();
         Self { id: id.0, name, n, r, w, durability, ttl_ms, resolver, resolver_hash: resolver_hash.0, kind, role }
     }
 

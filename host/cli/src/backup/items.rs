@@ -126,7 +126,9 @@ impl<'a> BackupItems<'a> {
             let record = Record::decode(&encoded).map_err(|_| anyhow!("the backup has a malformed record"))?;
             let values = match self.policy.role {
                 _ if record.is_absent(now_ms) => continue,
-                Role::DataType => self.typed_value(&key, &record, now_ms).await?.into_iter().collect(),
+                Role::DataType | Role::DocumentType => {
+                    self.typed_value(&key, &record, now_ms).await?.into_iter().collect()
+                }
                 _ => self.resolved_values(&key, record, now_ms).await?,
             };
             let version = |(value, expires_ms)| v1::Version { value, expires_ms, ..v1::Version::default() };
@@ -192,7 +194,7 @@ impl<'a> BackupItems<'a> {
         // The export goes on after a damaged object with records, but it can't without the plugin.
         let component = component.map_err(anyhow::Error::from)?;
         let installed = match self.policy.role {
-            Role::DataType => sandbox.install_data_type(name, &component).map(drop),
+            Role::DataType | Role::DocumentType => sandbox.install_data_type(name, &component).map(drop),
             _ => sandbox.install_resolver(name, &component).map(drop),
         };
         installed.map_err(anyhow::Error::from)?;

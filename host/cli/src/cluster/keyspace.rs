@@ -1,8 +1,9 @@
-//! `keyspace`: create, list, show and alter keyspaces.
+//! `keyspace`: create, list, show, check and alter keyspaces.
 
 mod drop;
 mod kind;
 mod plugins;
+mod check;
 
 use self::drop::{DropArgs, drop_keyspace, find};
 use super::moves::{self, AwaitedChanges};
@@ -74,6 +75,8 @@ pub(crate) enum KeyspaceCommand {
         #[command(flatten)]
         how: PlanArgs,
     },
+    /// List the stored values that a validator refuses; the exit code is 1 if there are any
+    Check(check::CheckArgs),
     /// Go on with what is left of a keyspace that has lost copies (DATA_LOST). It is then backed up again, serves
     /// linearizable requests, and its damaged stores are deleted
     AcceptLoss {
@@ -146,6 +149,7 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
             let changes = definition.definition(name, *n);
             definition.plugins.apply(client, changes, (binding, !reset_params), output, change).await
         }
+        KeyspaceCommand::Check(args) => check::check(client, args, output).await,
         KeyspaceCommand::AcceptLoss { name } => accept_loss(client, name, output).await,
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,

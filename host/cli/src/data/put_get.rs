@@ -16,7 +16,7 @@ use mks_proto::v1::{GetRequest, GetResponse, PutIfRequest, PutRequest, RangeRequ
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{IsTerminal as _, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How long a command waits to learn whether its key has sort keys.
@@ -49,33 +49,33 @@ pub(crate) struct PutArgs {
     repeat: RepeatArgs,
 }
 
-impl PutArgs {
-    fn value(&self) -> Result<Bytes, Failure> {
-        let read = |input: &mut dyn Read| {
-            let mut bytes = Vec::new();
-            input.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_| bytes)
-        };
-        let bytes = match (&self.file, self.value.as_deref()) {
-            (Some(path), _) => File::open(path)
-                .and_then(|mut file| read(&mut file))
-                .with_context(|| format!("can't read {}", path.display()))?,
-            (None, Some("-")) => read(&mut std::io::stdin()).context("can't read stdin")?,
-            (None, value) => value.unwrap_or_default().into(),
-        };
-        if bytes.len() as u64 <= VALUE_BYTES_MAX {
-            return Ok(bytes.into());
-        }
-        let message = format!(
-            "the value has more than {VALUE_BYTES_MAX} bytes, which no node accepts (limits.value_bytes_max). Nothing \
-             was written; split the value"
-        );
-        Err(Failure::refused(Fault::new(Reason::TooLarge, message).into()))
+/// The content of `file`, or of stdin if `text` is `-`, or else the text.
+pub(super) fn input(file: Option<&Path>, text: Option<&str>) -> Result<Bytes, Failure> {
+    let read = |input: &mut dyn Read| {
+        let mut bytes = Vec::new();
+        input.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_| bytes)
+    };
+    let bytes = match (file, text) {
+        (Some(path), _) => File::open(path)
+            .and_then(|mut file| read(&mut file))
+            .with_context(|| format!("can't read {}", path.display()))?,
+        (None, Some("-")) => read(&mut std::io::stdin()).context("can't read stdin")?,
+        (None, value) => value.unwrap_or_default().into(),
+    };
+    if bytes.len() as u64 <= VALUE_BYTES_MAX {
+        return Ok(bytes.into());
     }
+    let message = format!(
+        "the value has more than {VALUE_BYTES_MAX} bytes, which no node accepts (limits.value_bytes_max). Nothing \
+             was written; split the value"
+    );
+    Err(Failure::refused(Fault::new(Reason::TooLarge, message).into()))
 }
 
 pub(crate) async fn put(client: &Client, args: &PutArgs, output: &Output) -> Result<(), Failure> {
     let options = Some(args.write.deduplicated(args.ttl, args.context.context.as_ref()));
-    let request = PutRequest { key: Some(args.key.key()), value: args.value()?, options };
+    let request =
+        PutRequest { key: Some(args.key.key()), value: input(args.file.as_deref(), args.value.as_deref())?, options };
     let client = args.repeat.client(client);
     let written = match args.condition.condition() {
         condition if args.keep_ttl => client.put_keeping_ttl(request, condition).await?,

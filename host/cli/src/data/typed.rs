@@ -1,7 +1,7 @@
 //! The commands for keyspaces with a data type: `apply` and `view`, and the shorthands `counter` and `set`.
 
-use super::args::{KeyArgs, ReadArgs, WriteArgs};
-use super::put_get::{remark_revision, with_revision, with_written};
+use super::args::{ConditionArgs, KeyArgs, ReadArgs, WriteArgs};
+use super::put_get::{input, remark_revision, with_revision, with_written};
 use crate::rpc::admin::read_admin;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
@@ -14,11 +14,12 @@ use mks_builtin::BUILTINS;
 use mks_client::{Channel, Client, Error};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse, ViewRequest,
-    ViewResponse,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse,
+    ViewRequest, ViewResponse,
 };
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
+use std::path::PathBuf;
 use std::time::Duration;
 use tonic::{Code, Response};
 
@@ -82,9 +83,14 @@ pub(crate) struct OperationArgs {
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Operation of the data type, such as `add 3`
-    #[arg(required = true, allow_negative_numbers = true)]
+    /// Operation of the data type, such as `add 3`; `-` reads it from stdin
+    #[arg(required_unless_present = "file", allow_negative_numbers = true)]
     operation: Vec<String>,
+    /// Read the operation from a file
+    #[arg(long, conflicts_with = "operation")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    condition: ConditionArgs,
     /// Print the value after the operation, or the answer to a query about it. That is exact only in a linearizable
     /// keyspace
     #[arg(long, value_name = "QUESTION")]
@@ -158,17 +164,56 @@ pub(crate) struct ItemsArgs {
 }
 
 pub(crate) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) -> Result<(), Failure> {
-    let operation = args.operation.join(" ");
-    let request = apply_request(&args.key, &args.write, operation);
-    let Some(question) = args.view.clone() else { return report(&client.apply(request).await?, output) };
-    let question = question.unwrap_or_default().into();
-    let applied = client.apply_and_view(ApplyAndViewRequest { apply: Some(request), question }).await?;
+    let apply = apply_request(&args.key, &args.write, operation(client, args).await?);
+    let question = args.view.clone().map(|question| Bytes::from(question.unwrap_or_default()));
+    let applied = match (args.condition.condition(), question) {
+        (None, None) => client.apply(apply).await?,
+        (None, Some(question)) => client.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }).await?,
+        (condition, question) => client.apply_if(ApplyIfRequest { apply: Some(apply), condition, question }).await?,
+    };
+    if args.view.is_none() {
+        return report(&applied, output);
+    }
     print_answer(&applied.answer, applied_json(&applied), output)
 }
 
+/// Reads the operation. A built-in type takes text, so the line break that ends a file is no part of it there.
+async fn operation(client: &Client, args: &ApplyArgs) -> Result<Bytes, Failure> {
+    let words = args.operation.join(" ");
+    let operation = input(args.file.as_deref(), Some(&words))?;
+    let line = operation.strip_suffix(b"\n").filter(|_| args.file.is_some() || words == "-");
+    let is_json_patch = is_json_patch(&operation);
+    if line.is_none() && !is_json_patch {
+        return Ok(operation);
+    }
+    let data_type = visible_data_type(client, &args.key.key().keyspace, args.write.common.deadline).await?;
+    if is_json_patch && data_type.as_deref() == Some("json") {
+        return Err(Failure::Usage(
+            "this is a JSON Patch, which would replace the whole document. Nothing was written; send a merge patch \
+             such as {\"state\":\"paid\"}. To store this array, use `mks put`"
+                .into(),
+        ));
+    }
+    let is_built_in = BUILTINS.data_types.iter().any(|builtin| Some(builtin.name) == data_type.as_deref());
+    let line = line.filter(|_| is_built_in).map(|line| line.strip_suffix(b"\r").unwrap_or(line));
+    Ok(operation.slice_ref(line.unwrap_or(&operation)))
+}
+
+/// Whether `text` is a list of steps as in RFC 6902.
+fn is_json_patch(text: &[u8]) -> bool {
+    let steps: Vec<Value> =
+        serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)).unwrap_or_default();
+    let is_step = |step: &Value| {
+        let is_known = |op| ["add", "remove", "replace", "move", "copy", "test"].contains(&op);
+        step["op"].as_str().is_some_and(is_known) && step["path"].is_string()
+    };
+    !steps.is_empty() && steps.iter().all(is_step)
+}
+
 pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
-    let answer = query(client, &args.key, &args.read, args.question.join(" ")).await?.ok_or(Failure::NotFound)?;
-    print_answer(&answer, json!({}), output)
+    let viewed = client.view(view_request(&args.key, &args.read, args.question.join(" "))).await?;
+    let ViewResponse { answer, revision, .. } = viewed.ok_or(Failure::NotFound)?;
+    print_answer(&answer, with_revision(json!({}), revision), output)
 }
 
 /// Prints the answer of a data type as it is, or as a part of `json`.
@@ -198,7 +243,7 @@ pub(crate) async fn counter(client: &Client, command: &CounterCommand, output: &
         }
         CounterCommand::Get { key, read } => {
             COUNTER.check(client, key, read.deadline).await?;
-            let answer = query(client, key, read, String::new()).await?;
+            let answer = value(client, key, read).await?;
             print_count(answer.as_deref().unwrap_or(b"0"), json!({ "found": answer.is_some() }), output)
         }
     }
@@ -219,7 +264,7 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
         SetCommand::Rm(args) => ("remove", args),
         SetCommand::Members { key, read } => {
             SET.check(client, key, read.deadline).await?;
-            let answer = query(client, key, read, String::new()).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
+            let answer = value(client, key, read).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
             let members: Vec<String> = serde_json::from_slice(&answer).map_err(|_| {
                 let text = String::from_utf8_lossy(&answer);
                 anyhow::anyhow!(
@@ -245,15 +290,18 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     output.result(&all, |_| format!("OK, {} items, each on {acks} owners at least", done.len()))
 }
 
-fn apply_request(key: &KeyArgs, write: &OperationArgs, operation: String) -> ApplyRequest {
+fn apply_request(key: &KeyArgs, write: &OperationArgs, operation: impl Into<Bytes>) -> ApplyRequest {
     let options = write.common.deduplicated(write.ttl, None);
     ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) }
 }
 
-/// Sends a query to the data type. Returns `None` if the key is absent.
-async fn query(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
-    let request = ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) };
-    Ok(client.view(request).await?.map(|ViewResponse { answer, .. }| answer))
+fn view_request(key: &KeyArgs, read: &ReadArgs, question: String) -> ViewRequest {
+    ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) }
+}
+
+/// Asks the data type for the whole value. Returns `None` if the key is absent.
+async fn value(client: &Client, key: &KeyArgs, read: &ReadArgs) -> Result<Option<Bytes>, Failure> {
+    Ok(client.view(view_request(key, read, String::new())).await?.map(|ViewResponse { answer, .. }| answer))
 }
 
 fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {

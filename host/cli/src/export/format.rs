@@ -1,6 +1,7 @@
 //! The formats of an export, and the file names that announce them.
 
-use crate::format::{export_csv, states};
+use crate::format::export_csv::{self, Content, PARTIAL};
+use crate::format::states;
 use clap::ValueEnum;
 use mks_format::items::{Detail, json};
 use mks_proto::v1::Item;
@@ -69,20 +70,26 @@ impl Format {
     }
 
     /// The text before the first item.
-    pub(crate) fn header(self, has_states: bool) -> Vec<u8> {
+    pub(crate) fn header(self, content: Content<'_>) -> Vec<u8> {
         match self.separator() {
-            Some(separator) => export_csv::title(has_states, separator),
+            Some(separator) => export_csv::title(content, separator),
             None if self == Self::Json => b"[".to_vec(),
             None => Vec::new(),
         }
     }
 
-    /// The text of an item. With a `data_type`, the item is a state of that type.
-    pub(crate) fn item(self, item: &Item, data_type: Option<&str>, is_first: bool) -> anyhow::Result<Vec<u8>> {
+    /// The text of an item.
+    pub(crate) fn item(self, item: &Item, content: Content<'_>, is_first: bool) -> anyhow::Result<Vec<u8>> {
         if let Some(separator) = self.separator() {
-            return export_csv::rows(item, data_type, separator);
+            return export_csv::rows(item, content, separator);
         }
-        let object = data_type.map_or_else(|| json(item, Detail::Data), |data_type| states::json(item, data_type));
+        let mut object = match content {
+            Content::Values | Content::PartialValues => json(item, Detail::Data),
+            Content::States(data_type) => states::json(item, data_type),
+        };
+        if content == Content::PartialValues {
+            object[PARTIAL] = true.into();
+        }
         let text = match self {
             Self::Json if is_first => format!("\n{object}"),
             Self::Json => format!(",\n{object}"),

@@ -13,6 +13,7 @@ pub(crate) use format::{Format, may_hold_lines};
 use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::data::args::ReadArgs;
 use crate::data::filter_args::FilterArgs;
+use crate::format::export_csv::Content;
 use crate::format::states::keyspaces;
 use crate::os::state_file;
 use crate::rpc::admin::read_admin;
@@ -24,7 +25,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_backup::{LATEST, Manifest, Repository};
+use mks_builtin::BUILTINS;
 use mks_client::{Channel, Client, Scan};
+use mks_format::filter::chooses_fields;
 use mks_proto::context_text;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Filter, Item, RingRequest, ScanRequest, Show};
@@ -101,11 +104,21 @@ struct Checkpoint {
     /// The hash of the filter and its argument.
     #[serde(default)]
     filter: Option<String>,
+    /// Whether the filter chooses some fields of each value.
+    #[serde(default)]
+    is_partial: bool,
     /// The length of the exported file at the checkpoint.
     bytes: u64,
     keys: u64,
     /// The scan token of each segment. `None`: the segment is complete.
     segments: Vec<Option<String>>,
+}
+
+impl Checkpoint {
+    fn content(&self) -> Content<'_> {
+        let values = if self.is_partial { Content::PartialValues } else { Content::Values };
+        self.data_type.as_deref().map_or(values, Content::States)
+    }
 }
 
 fn checkpoint_path(file: &Path) -> PathBuf {
@@ -126,7 +139,9 @@ impl ExportWriter {
         let segments = vec![Some(String::new()); args.segments as usize];
         let format = Format::of(&args.file, args.format).map_err(Failure::Usage)?;
         let is_gzip = format::is_gzip(&args.file);
-        let filter = args.filter.filter()?.map(|Filter { plugin, argument }| {
+        let filter = args.filter.filter()?;
+        let is_partial = filter.as_ref().is_some_and(chooses_fields);
+        let filter = filter.map(|Filter { plugin, argument }| {
             blake3::hash(&[plugin.as_bytes(), b" ", &argument].concat()).to_string()
         });
         let new = Checkpoint {
@@ -135,6 +150,7 @@ impl ExportWriter {
             is_gzip,
             data_type,
             filter,
+            is_partial,
             bytes: 0,
             keys: 0,
             segments,
@@ -202,9 +218,8 @@ impl ExportWriter {
 
     fn write(&mut self, items: &[Item]) -> anyhow::Result<()> {
         for item in items {
-            let Checkpoint { format, data_type, keys, .. } = &mut self.saved;
-            self.out.write(&format.item(item, data_type.as_deref(), *keys == 0)?)?;
-            *keys += 1;
+            self.out.write(&self.saved.format.item(item, self.saved.content(), self.saved.keys == 0)?)?;
+            self.saved.keys += 1;
         }
         Ok(())
     }
@@ -221,9 +236,9 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     let data_type = keyspaces.map(|all| all.into_iter().find(|keyspace| keyspace.name == args.keyspace)?.data_type);
     // A segment has at least one partition.
     let args = &ExportArgs { segments: partitions.map_or(args.segments, |all| all.min(args.segments)), ..args.clone() };
-    let is_typed = matches!(data_type, Ok(Some(_)));
+    let known_type = data_type.as_ref().ok().cloned().flatten();
     let mut target = ExportWriter::open(args, if args.states { data_type? } else { None })?;
-    begin(&mut target, args, is_typed, output)?;
+    begin(&mut target, args, known_type.as_deref(), output)?;
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
     if let Err(failure) = copy(client, args, &mut target).await {
         if target.file.is_some() && target.saved.keys == 0 {
@@ -255,17 +270,25 @@ fn check_file_is_no_keyspace<'a>(args: &ExportArgs, mut names: impl Iterator<Ite
     )))
 }
 
+/// Whether a built-in data type takes puts.
+fn has_documents(data_type: &str) -> bool {
+    BUILTINS.data_types.iter().any(|builtin| builtin.name == data_type && mks_sandbox::exports_documents(builtin.bytes))
+}
+
 /// Writes the first checkpoint and the header.
-fn begin(target: &mut ExportWriter, args: &ExportArgs, is_typed: bool, output: &Output) -> anyhow::Result<()> {
-    if is_typed && target.saved.data_type.is_none() {
-        output.remark("these readable values can't be imported into a data type. For that, export with --states");
+fn begin(target: &mut ExportWriter, args: &ExportArgs, data_type: Option<&str>, output: &Output) -> anyhow::Result<()> {
+    let (is_typed, has_documents) = (data_type.is_some(), data_type.is_some_and(has_documents));
+    if target.saved.is_partial {
+        output.remark("this export has only some fields of each value, so it can't bring the values back");
+    } else if is_typed && !has_documents && target.saved.data_type.is_none() {
+        output.remark("these readable values can't be imported into this data type. For that, export with --states");
     }
     if args.states && !is_typed {
         output.remark("--states changes nothing, because the keyspace has no data type");
     }
     target.save(args)?;
     if target.saved.bytes == 0 {
-        target.out.write(&target.saved.format.header(target.saved.data_type.is_some()))?;
+        target.out.write(&target.saved.format.header(target.saved.content()))?;
     }
     Ok(())
 }
@@ -311,7 +334,7 @@ async fn export_manifest(
     let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
     let items = BackupItems::new(repository, manifest, &args.keyspace, keys, args.states)?;
     let mut target = ExportWriter::open(args, items.data_type().filter(|_| args.states))?;
-    begin(&mut target, args, items.data_type().is_some(), output)?;
+    begin(&mut target, args, items.data_type().as_deref(), output)?;
     let copied = copy_backup(&items, &mut target, output).await.and_then(|damaged| {
         let is_absent = !args.key.is_empty() && target.saved.keys == 0 && damaged == 0;
         if is_absent { Err(Failure::NotFound) } else { Ok(damaged) }
@@ -443,7 +466,7 @@ mod tests {
             let file = folder.path().join("keys.json.gz");
             let args = parsed(&file, &[]);
             let mut target = ExportWriter::open(&args, None).unwrap();
-            begin(&mut target, &args, false, &output).unwrap();
+            begin(&mut target, &args, None, &output).unwrap();
             for item in items[..saved].chunks(1) {
                 target.write(item).unwrap();
                 target.save(&args).unwrap();
@@ -454,7 +477,7 @@ mod tests {
             assert!(ExportWriter::open(&parsed(&file, &["--resume", "--states"]), Some("max".into())).is_err());
             let args = parsed(&file, &["--resume"]);
             let mut target = ExportWriter::open(&args, None).unwrap();
-            begin(&mut target, &args, false, &output).unwrap();
+            begin(&mut target, &args, None, &output).unwrap();
             target.write(&items[saved..]).unwrap();
             finish(&mut target, &args, &output).unwrap();
             let text = std::io::read_to_string(MultiGzDecoder::new(File::open(&file).unwrap())).unwrap();

@@ -9,10 +9,23 @@ use mks_proto::v1::{Item, Version};
 
 /// The title row.
 const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
+const PARTIAL_TITLE: &str = "key,sort,value,expires_ms,encoding,partial\n";
 /// The title row of an export of a data type.
 const STATES_TITLE: &str = "key,sort,state,expires_ms,encoding,data_type\n";
+/// The member or the column that marks the values of which an export has only some fields.
+pub(crate) const PARTIAL: &str = "partial";
 /// Spreadsheets treat a cell that starts with one of these characters as a formula.
 const FORMULA_SIGNS: [char; 4] = ['=', '+', '-', '@'];
+
+/// What an export holds of each key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Content<'a> {
+    Values,
+    /// A filter has chosen some fields of each value.
+    PartialValues,
+    /// The states of this data type.
+    States(&'a str),
+}
 
 /// How the cells of one row are escaped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,14 +93,22 @@ fn is_formula(text: &str) -> bool {
     start.starts_with(FORMULA_SIGNS) && !is_number
 }
 
-/// The title row of an export of values, or of the states of a data type.
-pub(crate) fn title(has_states: bool, separator: u8) -> Vec<u8> {
-    let title = if has_states { STATES_TITLE } else { TITLE };
+pub(crate) fn title(content: Content<'_>, separator: u8) -> Vec<u8> {
+    let title = match content {
+        Content::Values => TITLE,
+        Content::PartialValues => PARTIAL_TITLE,
+        Content::States(_) => STATES_TITLE,
+    };
     title.bytes().map(|byte| if byte == b',' { separator } else { byte }).collect()
 }
 
-/// Encodes an item as CSV, with one row for each version. With a `data_type`, the rows fit [`STATES_TITLE`].
-pub(crate) fn rows(item: &Item, data_type: Option<&str>, separator: u8) -> anyhow::Result<Vec<u8>> {
+/// Encodes an item as CSV, with one row for each version.
+pub(crate) fn rows(item: &Item, content: Content<'_>, separator: u8) -> anyhow::Result<Vec<u8>> {
+    let last = match content {
+        Content::Values => None,
+        Content::PartialValues => Some("true"),
+        Content::States(data_type) => Some(data_type),
+    };
     let record = item.record.clone().unwrap_or_default();
     let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
     versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
@@ -97,7 +118,7 @@ pub(crate) fn rows(item: &Item, data_type: Option<&str>, separator: u8) -> anyho
         let encoding = Encoding::needed_for(cells, separator);
         let expires = if version.expires_ms == 0 { String::new() } else { version.expires_ms.to_string() };
         let cells = cells.map(|cell| encoding.encode(cell));
-        rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]).chain(data_type))?;
+        rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]).chain(last))?;
     }
     rows.into_inner().map_err(|error| anyhow::anyhow!("{error}"))
 }
@@ -123,7 +144,7 @@ mod tests {
             let version = Some(Version { value: value.into(), written: 1, expires_ms: 9, revision: 0 });
             let record = Some(GetResponse { version, ..GetResponse::default() });
             let item = Item { partition_key: key.into(), record, ..Item::default() };
-            assert_eq!(String::from_utf8(rows(&item, None, b',').unwrap()).unwrap(), row);
+            assert_eq!(String::from_utf8(rows(&item, Content::Values, b',').unwrap()).unwrap(), row);
         }
     }
 }

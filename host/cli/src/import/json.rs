@@ -7,10 +7,12 @@ use super::EntryContent;
 use super::fields::{self, RawFields, children, find, parse, plain_name};
 use super::options::{Options, PutField};
 use super::text::decode_base64;
+use crate::format::export_csv::PARTIAL;
 use crate::ui::terminal::excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use mks_format::json::compact;
 use mks_proto::v1::{BatchItem, Key};
 
 /// Metadata fields that `mks range --json` prints next to a value. The import ignores them without a warning.
@@ -22,7 +24,7 @@ pub(super) fn read(text: &[u8], options: &Options) -> Result<EntryContent, Strin
         items: object.items()?,
         unused: object.unused(),
         data_type: object.data_type(),
-        warnings: Vec::new(),
+        warnings: Vec::from_iter(object.is_partial().then_some(super::PARTIAL_VALUES)),
     })
 }
 
@@ -73,6 +75,7 @@ impl<'a> Object<'a> {
         let mut used = vec![options.key_name(), options.sort_name().unwrap_or_default(), value, "expires_ms"];
         used.extend(METADATA);
         used.extend(self.data_type().map(|_| "data_type"));
+        used.extend(self.is_partial().then_some(PARTIAL));
         fields::unused(&self.members, &used).iter().map(|path| fields::quoted(path)).collect()
     }
 
@@ -80,6 +83,11 @@ impl<'a> Object<'a> {
     fn data_type(&self) -> Option<String> {
         let is_state = self.options.is_for_export() && self.members.contains_key("state_base64") && !self.has("value");
         parse(self.members.get("data_type").filter(|_| is_state)?.get())
+    }
+
+    /// Whether `mks export` has written only some fields of the value.
+    fn is_partial(&self) -> bool {
+        self.options.is_for_export() && self.members.get(PARTIAL).is_some_and(|mark| mark.get() == "true")
     }
 
     fn value_name(&self) -> &str {
@@ -200,17 +208,4 @@ pub(super) fn expires_ms(raw: &str) -> Result<u64, String> {
     let wrong =
         |_| format!("its expires_ms is \"{}\"; it must be Unix milliseconds, such as 1790000000000", excerpt(text));
     text.parse().map_err(wrong)
-}
-
-/// Removes the whitespace between JSON tokens.
-fn compact(text: &[u8]) -> Bytes {
-    let mut quoted = false;
-    let mut escaped = false;
-    let stays = |byte: &u8| {
-        let stays = quoted || !byte.is_ascii_whitespace();
-        quoted ^= *byte == b'"' && !escaped;
-        escaped = *byte == b'\\' && !escaped;
-        stays
-    };
-    text.iter().copied().filter(stays).collect()
 }

@@ -98,6 +98,9 @@ struct InputEntry {
     content: Result<EntryContent, String>,
 }
 
+/// The warning for an export of some fields.
+const PARTIAL_VALUES: &str = "warning: the file is an export of only some fields. Each replaces the whole value of its key, so the others are lost";
+
 #[derive(Debug, Default)]
 struct EntryContent {
     /// One put for each version, without the keyspace.

@@ -5,7 +5,7 @@ mod inspector;
 use super::adapter_args::AdapterArgs;
 use super::parameter_args::{ParameterArgs, text_or_file};
 use super::samples::Samples;
-use super::{Loaded, load, make, parameter_flags, play};
+use super::{Loaded, builtin, load, make, parameter_flags, play};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
 use crate::ui::terminal::readable;
@@ -38,7 +38,7 @@ const DATA_TYPE: &str = Role::DataType.name();
 /// `mks plugin check`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// File of the component; - for stdin
+    /// File of the component; - for stdin. Or json-schema, to try a schema on --values
     file: PathBuf,
     /// Number of random histories to test
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
@@ -176,6 +176,9 @@ impl PluginUnderTest {
 pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let Loaded { _home, sandbox, plugin, source, bytes, runnable, parameters, took: compiled } =
         load(&args.file, &args.inputs.parameters)?;
+    if let (Some((Role::Inspector, _)), Plugin::Inspector(validator)) = (builtin(&args.file), &plugin) {
+        return inspector::try_validator(validator, &args.inputs.samples.documents()?, output);
+    }
     let imports = sandbox.imports(&source, &runnable).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
     let subject = PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.inputs)?;
@@ -343,7 +346,8 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
             let summaries = data_type.has_summaries().then_some("has summaries of its states");
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
             let trims = data_type.trims().then_some("keeps what is written after a delete");
-            summaries.into_iter().chain(meaning).chain(trims).map(str::to_owned).collect()
+            let documents = data_type.has_documents().then_some("takes puts and gets");
+            summaries.into_iter().chain(meaning).chain(trims).chain(documents).map(str::to_owned).collect()
         }
         Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {

@@ -141,6 +141,7 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
             bind(client, args.base.as_deref().unwrap_or_default(), args.parameters.read()?, args.wait).await?.plugin
         }
     };
+    show_remarks(&plugin);
     let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut result = plugin_json(&plugin);
     result["ms"] = json!(took_ms);
@@ -185,6 +186,7 @@ pub(crate) async fn install_with_parameters(
         failure => failure,
     })?;
     remark_on_laws(&plugin);
+    show_remarks(&plugin);
     if !output.is_json() {
         output.remark(&format!("{}: {}", full_name(&plugin), state_text(&plugin)));
     }
@@ -222,6 +224,11 @@ pub(crate) async fn install_from_backup(client: &Client, bytes: &[u8], wait: Dur
     let plugin = upload(client, bytes, Rigor::Basic, wait).await?;
     remark_on_laws(&plugin);
     check_usable(&plugin)
+}
+
+fn show_remarks(plugin: &Plugin) {
+    let remarks = plugin.here.iter().flat_map(|here| &here.remarks);
+    remarks.for_each(|line| remark(&format!("warning: {}: {line}", plugin.name)));
 }
 
 fn remark_on_laws(plugin: &Plugin) {

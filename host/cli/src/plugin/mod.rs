@@ -27,6 +27,7 @@ use crate::ui::terminal::shell_word;
 use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
 use mks_builtin::BUILTINS;
+use mks_logic::port::Role;
 use mks_sandbox::parameters::{self, Parameters};
 use mks_sandbox::{Plugin, Sandbox, SandboxError, SandboxOptions};
 use serde_json::json;
@@ -222,8 +223,17 @@ fn sandbox_with(limits: SandboxOptions) -> Result<(TempDir, Arc<Sandbox>), Failu
     Ok((home, sandbox))
 }
 
+/// The built-in plugin with parameters that `file` names, unless there is such a file.
+fn builtin(file: &Path) -> Option<(Role, &'static [u8])> {
+    let named = BUILTINS.unbound_plugins().find(|(name, ..)| file.as_os_str() == *name && !file.is_file());
+    named.map(|(_, role, component)| (role, component))
+}
+
 /// Reads a component. Returns its name for error messages, and its bytes.
 fn read(file: &Path) -> Result<(String, Vec<u8>), Failure> {
+    if let Some((_, component)) = builtin(file) {
+        return Ok((file::name(file), component.to_vec()));
+    }
     let bytes = file::read(file).map_err(|failure| match failure {
         // A file that is too large fails a check, like any other that a node refuses.
         Failure::Usage(what) if file.is_file() => Failure::Local(anyhow::Error::msg(what)),

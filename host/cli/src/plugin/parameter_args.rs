@@ -4,9 +4,13 @@ use crate::ui::failure::Failure;
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
+use mks_format::json::fit_parameters;
 use mks_sandbox::parameters::{self, BYTES_MAX, Parameters};
 use std::fs::File;
 use std::io::Read as _;
+
+/// A file with JSON may be larger than all parameters together, because its whitespace does not count.
+const FILE_BYTES_MAX: usize = 64 * BYTES_MAX;
 
 /// The parameters of a plugin.
 #[derive(Clone, Debug, Default, Args)]
@@ -36,23 +40,35 @@ pub(crate) fn read_pairs(pairs: &[String]) -> Result<Parameters, Failure> {
     for pair in pairs {
         let malformed = || Failure::Usage(format!("the parameter {pair:?} has no `=`; write NAME=VALUE or NAME=@FILE"));
         let (name, text) = pair.split_once('=').ok_or_else(malformed)?;
-        if parameters.insert(name.trim().to_owned(), text_or_file(text)?).is_some() {
+        if parameters.insert(name.trim().to_owned(), text_or_file_within(text, FILE_BYTES_MAX)?).is_some() {
             return Err(Failure::Usage(format!("the parameter {name:?} is given twice")));
         }
     }
-    Ok(parameters)
+    let parameters = fit_parameters(parameters, BYTES_MAX);
+    match parameters.iter().find(|(_, value)| value.len() > BYTES_MAX) {
+        None => Ok(parameters),
+        Some((name, value)) => Err(Failure::Usage(format!(
+            "the parameter {name:?} has {} bytes, without the whitespace of JSON. {} KiB is the limit",
+            value.len(),
+            BYTES_MAX >> 10
+        ))),
+    }
 }
 
 /// Returns the content of the file for `@FILE`, and otherwise the text. `@@` at its start is one `@`.
 pub(crate) fn text_or_file(text: &str) -> Result<Bytes, Failure> {
+    text_or_file_within(text, BYTES_MAX)
+}
+
+fn text_or_file_within(text: &str, bytes_max: usize) -> Result<Bytes, Failure> {
     let path = match text.strip_prefix('@') {
         Some(path) if !path.starts_with('@') => path,
         escaped => return Ok(escaped.unwrap_or(text).to_owned().into()),
     };
     let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut content));
-    if read.with_context(|| format!("{path:?} can't be read. For a text that begins with @, write @@"))? > BYTES_MAX {
-        return Err(Failure::Usage(format!("{path:?} has more than {} KiB, which is the limit", BYTES_MAX >> 10)));
+    let read = File::open(path).and_then(|file| file.take(bytes_max as u64 + 1).read_to_end(&mut content));
+    if read.with_context(|| format!("{path:?} can't be read. For a text that begins with @, write @@"))? > bytes_max {
+        return Err(Failure::Usage(format!("{path:?} has more than {} KiB, which is the limit", bytes_max >> 10)));
     }
     Ok(content.into())
 }

@@ -64,7 +64,7 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
                 "kept": kept, "cases": cases, "writes": writes, "refused": refused, "samples": samples,
                 "warning": Some(warning).filter(|warning| !warning.is_empty()),
             })),
-            "ready": here.ready, "fetched_bytes": here.fetched_bytes,
+            "remarks": here.remarks, "ready": here.ready, "fetched_bytes": here.fetched_bytes,
             "missing": if here.missing.is_empty() { None } else { Some(here.missing) },
             "calls": here.calls, "conflicts": here.conflicts, "failures": here.failures,
         },
@@ -128,6 +128,7 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     for (name, value) in BTreeMap::from_iter(&plugin.parameters) {
         line("parameter", &format!("{name}={}", shortened(readable(value))));
     }
+    plugin.here.iter().flat_map(|here| &here.remarks).for_each(|remark| line("remark", remark));
     line("size", &units::bytes(plugin.bytes));
     line("state", &state_text(plugin));
     if let Some(PluginQuarantine { node, reason, since_epoch, ends }) = &plugin.quarantine {

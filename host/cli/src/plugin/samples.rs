@@ -8,11 +8,15 @@ use crate::ui::units;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use mks_sandbox::check::{Random, samples};
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
 /// The maximum total size of the values.
 const BYTES_MAX: usize = 256 << 20;
+/// The members of a line of `mks export`.
+const EXPORTED_NAMES: [&str; 4] = ["key", "sort", "value", "expires_ms"];
 /// The number of values that `--size` generates.
 const GENERATED_COUNT: u64 = 8;
 /// Where `mks plugin build` looks for samples in a plugin's directory. All nodes and backups get these files, so
@@ -44,6 +48,17 @@ impl Samples {
     pub(super) fn or_embedded(&self, component: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
         let given = self.read()?;
         Ok(if given.is_empty() { samples::embedded(component).map_err(anyhow::Error::from)? } else { given })
+    }
+
+    /// Reads the values for a schema. A file may also have the JSON values themselves: one after the other, or in one
+    /// array.
+    pub(super) fn documents(&self) -> Result<Vec<Vec<u8>>, Failure> {
+        let Some(file) = self.values.as_deref().filter(|path| !path.is_dir()) else { return self.read() };
+        let mut text = String::new();
+        let read = std::fs::File::open(file).and_then(|open| open.take(BYTES_MAX as u64 + 1).read_to_string(&mut text));
+        let documents = read.map_err(anyhow::Error::from).and_then(|bytes| remaining_after(BYTES_MAX, bytes));
+        let documents = documents.and_then(|_| documents_of(text.trim_start_matches('\u{feff}')));
+        Ok(documents.with_context(|| format!("the values in {} can't be used", file.display()))?)
     }
 
     /// These options as command line flags, each after a space.
@@ -136,6 +151,26 @@ fn text(seed: u64, bytes: usize) -> Vec<u8> {
     const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut random = Random::new(seed);
     (0..bytes).map(|_| random.pick(LETTERS).copied().unwrap_or(b'a')).collect()
+}
+
+fn documents_of(text: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+    let mut all: Vec<&RawValue> = serde_json::Deserializer::from_str(text).into_iter().collect::<Result<_, _>>()?;
+    if let [only] = all[..] {
+        all = serde_json::from_str(only.get()).unwrap_or(all);
+    }
+    ensure!(!all.is_empty(), "it has no values");
+    let is_exported = |line: &&RawValue| {
+        let members: BTreeMap<String, &RawValue> = serde_json::from_str(line.get()).unwrap_or_default();
+        let names = || members.keys().map(|name| name.trim_end_matches("_base64"));
+        names().any(|name| name == "value") && names().all(|name| EXPORTED_NAMES.contains(&name))
+    };
+    if !all.iter().all(is_exported) {
+        return Ok(all.iter().map(|document| document.get().into()).collect());
+    }
+    let value = |line: &&RawValue| {
+        Ok(json_lines::value(line.get()).map_err(|error| anyhow!(error))?.unwrap_or_default().into())
+    };
+    all.iter().map(value).collect()
 }
 
 fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {

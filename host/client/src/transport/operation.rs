@@ -8,8 +8,9 @@ use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, ErrorCause, GetRequest, GetResponse, Key, PutRequest,
-    RangeRequest, ReadOptions, SessionResult, TouchRequest, ViewRequest, WriteOptions,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, ErrorCause,
+    GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult, TouchRequest, ViewRequest,
+    WriteOptions,
 };
 use std::time::Duration;
 use tonic::{Code, Response, Status};
@@ -20,7 +21,10 @@ pub(crate) async fn send(
     pipeline: Option<&Pipeline>,
     channel: Channel,
 ) -> Result<Response<Answer>, Status> {
-    let is_recent = matches!(operation, Operation::ApplyAndView(_) | Operation::Touch(_) | Operation::PutKeepingTtl(_));
+    let is_recent = matches!(
+        operation,
+        Operation::ApplyAndView(_) | Operation::ApplyIf(_) | Operation::Touch(_) | Operation::PutKeepingTtl(_)
+    );
     let explain = |status| if is_recent && is_unknown_call(&status) { not_upgraded() } else { status };
     let absent =
         |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
@@ -71,6 +75,7 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::DeleteIf(request) => kv.delete_if(request).await?.map(Answer::Written),
         Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
         Operation::ApplyAndView(request) => kv.apply_and_view(request).await?.map(Answer::Applied),
+        Operation::ApplyIf(request) => kv.apply_if(request).await?.map(Answer::Applied),
         Operation::Touch(request) => kv.touch(request).await?.map(Answer::Written),
         Operation::PutKeepingTtl(request) => kv.put_keeping_ttl(request).await?.map(Answer::Written),
     })
@@ -93,7 +98,10 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
         Operation::PutIf(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
         Operation::DeleteIf(request) => (request.delete.as_ref().and_then(|delete| delete.key.as_ref()), &[], &[]),
         Operation::PutKeepingTtl(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
-        Operation::ApplyAndView(request) => (request.apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[]),
+        Operation::ApplyAndView(ApplyAndViewRequest { apply, .. })
+        | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => {
+            (apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[])
+        }
         Operation::Batch(batch) => (None, &batch.items, &[]),
         Operation::BatchIf(batch) => (None, &[], &batch.items),
     };
@@ -110,7 +118,8 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
         | Operation::BatchIf(BatchIfRequest { options, .. })
         | Operation::Touch(TouchRequest { options, .. })
         | Operation::Apply(ApplyRequest { options, .. }) => options,
-        Operation::ApplyAndView(request) => &mut request.apply.get_or_insert_default().options,
+        Operation::ApplyAndView(ApplyAndViewRequest { apply, .. })
+        | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => &mut apply.get_or_insert_default().options,
         Operation::PutKeepingTtl(request) => &mut request.put.get_or_insert_default().options,
         Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,
         Operation::DeleteIf(request) => &mut request.delete.get_or_insert_default().options,

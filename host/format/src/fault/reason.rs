@@ -182,11 +182,11 @@ reasons! {
         "`mks plugin logs NAME` shows its failures.", from(OpError::NoVerdict { is_quarantined: false, .. });
     /// The validator of the keyspace refuses the value. This attempt wrote nothing.
     ValueRefused = "VALUE_REFUSED", InvalidArgument, UNPROCESSABLE_ENTITY, No,
-        "Correct what the message names.", from(OpError::ValueRefused { .. });
+        "Correct what the message names.", from(OpError::ValueRefused { .. } | OpError::Type { error: TypeError::Invalid(_) });
     /// The validator of the keyspace or the filter of the request failed, took too long, or is not on this node.
     InspectorFailed = "INSPECTOR_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin logs NAME` shows its failures.",
-        from(OpError::Inspector { error: InspectError::Failed(_) });
+        from(OpError::Inspector { error: InspectError::Failed(_) } | OpError::Type { error: TypeError::Validator(_) });
     /// A keyspace of that name exists, or a plugin of that name and version with other content.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";

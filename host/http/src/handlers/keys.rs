@@ -41,7 +41,7 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// Only the writes of this route and of [`TOUCH_ROUTE`] take conditions.
+/// Only the writes of this route, of [`TOUCH_ROUTE`] and of operations take conditions.
 pub(crate) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
 pub(crate) const TOUCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/touch/{key}";
 /// How often a write with several conditions is tried while other clients change the key.
@@ -52,37 +52,38 @@ pub(super) const WRITE_PARAMS: [&str; 8] =
     ["w", "durability", "sloppy", "node_confirms", "region", "deadline_ms", "request_id", "retried"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&region=&deadline_ms=`
-pub(crate) async fn get(
-    State(handle): State<Handle>,
-    Extension(caller): CallerExtension,
+pub(super) async fn get(
+    handle: Handle,
+    caller: &Caller,
     uri: Uri,
     headers: HeaderMap,
+    media_type: &'static str,
 ) -> Response {
     let found = async {
         let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "region", "deadline_ms"])?;
         let key = key_of(&uri, "keys", &mut params)?;
         let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
-        read(&handle, &caller, GetRequest { key: Some(key), options: Some(options) }).await
+        read(&handle, caller, GetRequest { key: Some(key), options: Some(options) }).await
     };
-    answer(&handle, found.await.and_then(|found| raw_if(found, &headers, "application/octet-stream")))
+    answer(&handle, found.await.and_then(|found| raw_if(found, &headers, media_type)))
 }
 
 /// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=&keep_ttl=`. The body is the value. The
 /// query may also have the parameters in [`WRITE_PARAMS`]. `If-Match` or `If-None-Match` sets a condition.
-pub(crate) async fn put(
-    State(handle): State<Handle>,
-    Extension(caller): CallerExtension,
+pub(super) async fn put(
+    handle: Handle,
+    caller: Arc<Caller>,
     uri: Uri,
-    headers: HeaderMap,
-    body: Body,
+    (headers, body): (&HeaderMap, Body),
+    check_last: impl FnOnce(&[u8]) -> Result<(), Refusal>,
 ) -> Response {
     let written = async {
-        origin::check(&headers, &handle.http_origins)?;
+        origin::check(headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms", "keep_ttl"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
         let key = key_of(&uri, "keys", &mut params)?;
-        let options = write_options(&mut params, &headers)?;
-        let conditions = Conditions::of_write(&headers)?;
+        let options = write_options(&mut params, headers)?;
+        let conditions = Conditions::of_write(headers)?;
         let keeps_ttl = params.flag("keep_ttl")?;
         let put = |checker: Checker<'_>, value, condition: Option<Condition>| {
             let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
@@ -95,7 +96,8 @@ pub(crate) async fn put(
         // Validate the key and the write options before reading the value from the request body.
         let any_condition = conditions.as_ref().map(|_| Condition { when: Some(NEVER) });
         check(&handle, &caller, |checker| put(checker.preview(), Bytes::new(), any_condition))?;
-        let value = read_body(&handle, &headers, body, "the value", handle.limits.value_bytes_max).await?;
+        let value = read_body(&handle, headers, body, "the value", handle.limits.value_bytes_max).await?;
+        check_last(&value)?;
         let put = |checker: Checker<'_>, condition| put(checker, value.clone(), condition);
         Ok(write_if(&handle, &caller, conditions, &options, put).await?)
     };
@@ -251,10 +253,6 @@ pub(super) async fn write(
     convert::written(handle, reply, &signer)
 }
 
-/// Runs a write of one key if its `conditions` hold.
-///
-/// The store checks only one condition. For several, a failed write reports the key's revision. If the conditions hold
-/// for that revision, the next attempt requires it. So the check and the write are still one atomic step.
 async fn write_if(
     handle: &Handle,
     caller: &Caller,
@@ -263,10 +261,19 @@ async fn write_if(
     make: impl Fn(Checker<'_>, Option<Condition>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Fault> {
     let make = &make;
-    let attempt = |when: Option<When>| {
-        let condition = when.map(|when| Condition { when: Some(when) });
-        write(handle, caller, move |checker| make(checker, condition))
-    };
+    attempt_if(conditions, options, |condition| write(handle, caller, move |checker| make(checker, condition))).await
+}
+
+/// Runs a write of one key if its `conditions` hold.
+///
+/// The store checks only one condition. For several, a failed write reports the key's revision. If the conditions hold
+/// for that revision, the next attempt requires it. So the check and the write are still one atomic step.
+pub(super) async fn attempt_if<T, F: Future<Output = Result<T, Fault>>>(
+    conditions: Option<Conditions>,
+    options: &WriteOptions,
+    write: impl Fn(Option<Condition>) -> F,
+) -> Result<T, Fault> {
+    let attempt = |when: Option<When>| write(when.map(|when| Condition { when: Some(when) }));
     let Some(conditions) = conditions else { return attempt(None).await };
     if let Some(when) = conditions.as_one() {
         return attempt(Some(when)).await;

@@ -3,6 +3,7 @@
 //! Other unknown headers pass, because proxies and libraries add their own.
 
 use super::keys::{KEY_ROUTE, TOUCH_ROUTE, not_modified, query};
+use super::typed::APPLY_ROUTE;
 use crate::answer::{CONTEXT, Refusal, SESSION};
 use crate::body::expect_no_body;
 use crate::conditions::{ConditionVerdict, Conditions};
@@ -59,11 +60,11 @@ fn check_repeats(headers: &HeaderMap) -> Result<(), Fault> {
 
 fn check_headers(request: &Request<Body>, route: &str, is_read: bool) -> Result<(), Fault> {
     let method = request.method().as_str().as_bytes();
-    let takes_conditions = is_read || ([KEY_ROUTE, TOUCH_ROUTE].contains(&route) && request.method() != Method::PATCH);
+    let takes_conditions = is_read || [KEY_ROUTE, TOUCH_ROUTE, APPLY_ROUTE].contains(&route);
     for (name, value) in request.headers() {
         let remedy = match name.as_str() {
             "if-match" | "if-none-match" | "if-unmodified-since" if !takes_conditions => {
-                "send a conditional PUT or DELETE to /v1/keyspaces/KEYSPACE/keys/KEY, in a linearizable keyspace"
+                "send a conditional PUT, PATCH or DELETE to /v1/keyspaces/KEYSPACE/keys/KEY, in a linearizable keyspace"
             }
             "content-range" if !is_read => "send the whole value in one request",
             "x-http-method-override" | "x-http-method" | "x-method-override"

@@ -1,11 +1,12 @@
 //! The HTTP handlers for values of data types (CRDTs): operations, queries and raw states.
 
 use super::keys::{
-    NO_SNIFFING, WRITE_PARAMS, answer, call_read, key_of, query, session_of, with_tokens, write, write_options,
-    written_fields, written_json,
+    NO_SNIFFING, WRITE_PARAMS, answer, attempt_if, call_read, call_write, key_of, query, session_of, with_tokens,
+    write, write_options, written_fields, written_json,
 };
 use crate::answer::{Refusal, SESSION, put_token};
 use crate::body::read_body;
+use crate::conditions::{Conditions, NEVER};
 use crate::params::Params;
 use crate::{CallerExtension, content, origin};
 use axum::body::Body;
@@ -21,28 +22,15 @@ use mks::service::convert::{self, Checker, check};
 use mks::service::handle::Handle;
 use mks_format::fault::Fault;
 use mks_format::items;
+use mks_logic::protocol::request::Request;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyRequest, ApplyResponse, PutStateRequest, ReadOptions, ViewRequest, WriteOptions,
-    WriteResponse,
+    ApplyRequest, ApplyResponse, Condition, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
 };
-use std::sync::Arc;
 
+pub(crate) const APPLY_ROUTE: &str = "/v1/keyspaces/{keyspace}/apply/{key}";
 /// The data types whose operations end in a number, and so may end in the line break that `echo` adds. In a set or a
 /// map, a line break is data.
 const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
-
-/// `POST /v1/keyspaces/{keyspace}/apply/{key}?sort=&ttl_ms=&expires_ms=&view=&question=` and [`WRITE_PARAMS`]. The body
-/// is the operation.
-pub(crate) async fn apply(
-    State(handle): State<Handle>,
-    Extension(caller): CallerExtension,
-    Extension(unread): Extension<Arc<Unread>>,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Body,
-) -> Response {
-    answer(&handle, apply_body(&handle, &caller, &unread, (&uri, "apply"), (&headers, body), |_| Ok(())).await)
-}
 
 /// Applies the body as an operation to the key that follows `route` in the path, unless `check_last` refuses it.
 pub(super) async fn apply_body(
@@ -58,14 +46,14 @@ pub(super) async fn apply_body(
     let options = write_options(&mut params, headers)?;
     let question = question_of(&mut params)?;
     check_idempotency_key(headers, &options)?;
-    let apply = |checker: Checker<'_>, operation| {
+    let conditions = Conditions::of_write(headers)?;
+    let apply = |checker: Checker<'_>, operation, condition| {
         let apply = ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) };
-        match question.clone() {
-            Some(question) => checker.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }),
-            None => checker.apply(apply),
-        }
+        let request = checker.apply_when(Some(apply), condition, question.clone())?;
+        Ok(Request { connection: unread.connection(handle.node), ..request })
     };
-    check(handle, caller, |checker| apply(checker.preview(), Bytes::new()))?;
+    let any_condition = conditions.as_ref().map(|_| Condition { when: Some(NEVER) });
+    check(handle, caller, |checker| apply(checker.preview(), Bytes::new(), any_condition))?;
     let mut operation = read_body(handle, headers, body, "the operation", handle.limits.value_bytes_max).await?;
     if let Some(data_type) = builtin_type(handle, &key.keyspace) {
         content::check_charset(headers, &operation)?;
@@ -74,12 +62,13 @@ pub(super) async fn apply_body(
         }
     }
     check_last(&operation)?;
-    let mut request = check(handle, caller, |checker| apply(checker, operation))?;
-    request.connection = unread.connection(handle.node);
-    let signer = handle.signer(&request);
-    let reply = handle.call(request).await;
-    caller.charge(&reply);
-    Ok(applied_json(convert::applied(handle, reply, &signer)?, question.is_some()))
+    let (apply, operation) = (&apply, &operation);
+    let attempt = |condition| async move {
+        let make = |checker: Checker<'_>| apply(checker, operation.clone(), condition);
+        let (reply, signer) = call_write(handle, caller, Unread::new(handle.buffer_budget.clone()), make).await?;
+        convert::applied(handle, reply, &signer)
+    };
+    Ok(applied_json(attempt_if(conditions, &options, attempt).await?, question.is_some()))
 }
 
 /// The question to answer after an operation. An empty one asks for the whole value.

@@ -148,7 +148,7 @@ impl KeyRestore {
         let only_missing = mode == RestoreMode::Missing;
         let needs_absence = match writes.kind {
             // A replacement would remove concurrent values.
-            KeyspaceKind::DataType => (is_new || only_missing) && state.level >= UNDO_LEVEL,
+            KeyspaceKind::DataType | KeyspaceKind::Documents => (is_new || only_missing) && state.level >= UNDO_LEVEL,
             _ => keyspace.is_linearizable() && is_undo && only_missing,
         };
         let is_backdated = is_undo && only_missing && writes.kind == KeyspaceKind::LastWriteWins;
@@ -220,7 +220,7 @@ impl KeyRestore {
         let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
         let backdated_after = self.backdated_after.or(leading_after);
         let request = Request { expires_ms, context, condition, backdated_after, ..request(operation) };
-        if self.writes.kind == KeyspaceKind::DataType && self.attempt.undo.is_some() {
+        if self.writes.kind.joins_states() && self.attempt.undo.is_some() {
             // A second replacement, or one that is still on its way, would remove the operations after the first.
             let request_id = Some(item_id(self.attempt.id, fingerprint(&self.key, None)));
             return Request { request_id, retried: self.attempt.repeats_since_ms.is_some(), ..request };
@@ -312,7 +312,7 @@ impl KeyRestore {
                 let is_interrupted = self.adapt_dots(&versions);
                 CurrentValues { values: versions.iter().map(VisibleValue::of).collect(), versions, is_interrupted }
             }
-            Answer::Viewed { answer } => {
+            Answer::Viewed { answer, .. } => {
                 let shown = |answer: Bytes| VisibleValue { digest: value_digest(Some(&answer)), expires_ms: 0 };
                 CurrentValues { values: answer.map(shown).into_iter().collect(), ..CurrentValues::default() }
             }
@@ -341,7 +341,7 @@ impl KeyRestore {
         }
         let is_own = self.may_be_own(present);
         let is_undo = self.attempt.undo.is_some();
-        let is_joined = self.writes.kind == KeyspaceKind::DataType;
+        let is_joined = self.writes.kind.joins_states();
         // Equal views of a data type may hide other states, and other expiry times.
         let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
         let is_begun = is_undo && self.dots.is_none() && self.writes.may_be_begun(&present.values);
@@ -369,9 +369,11 @@ impl KeyRestore {
         };
         match self.writes.kind {
             // A linearizable read has stored its answer on a majority.
-            KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => false,
+            KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType | KeyspaceKind::LinearizableDocuments => {
+                false
+            }
             // Without its condition, the write would replace the value instead of replicating it.
-            KeyspaceKind::DataType => {
+            KeyspaceKind::DataType | KeyspaceKind::Documents => {
                 repeats_since_ms.is_some() && (self.condition.is_some() || self.mode == RestoreMode::Over)
             }
             KeyspaceKind::LastWriteWins

@@ -7,8 +7,8 @@ pub(super) mod held_names;
 
 use super::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use super::{
-    Applied, DEFAULT_KEYSPACE, DROP_LEVEL, ERASE_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL,
-    PURGE_LEVEL, Refusal, State,
+    Applied, DEFAULT_KEYSPACE, DOCUMENTS_LEVEL, DROP_LEVEL, ERASE_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode,
+    LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
 use crate::model::id::{Epoch, KeyspaceId};
 use alloc::format;
@@ -51,6 +51,9 @@ impl State {
                  keyspaces. Nothing was created; upgrade all members first",
                 keyspace.name
             )));
+        }
+        if keyspace.has_documents() && self.level < DOCUMENTS_LEVEL {
+            return Err(Refusal::Order("some members run an earlier release, which has no documents".into()));
         }
         if keyspace.mode.erases() && self.level < ERASE_LEVEL {
             return Err(Refusal::Invalid(format!(

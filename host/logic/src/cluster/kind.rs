@@ -6,8 +6,8 @@
 use super::parts::{Keyspace, KeyspaceMode, LAST_WRITE_WINS};
 use crate::port::{ResolverHash, Role};
 use KeyspaceKind::{
-    DataType, ErasingResolver, LastWriteWins, Linearizable, LinearizableDataType, MergeAtRead, MetadataResolver,
-    Siblings, ValueResolver,
+    DataType, Documents, ErasingResolver, LastWriteWins, Linearizable, LinearizableDataType, LinearizableDocuments,
+    MergeAtRead, MetadataResolver, Siblings, ValueResolver,
 };
 use alloc::format;
 use alloc::string::String;
@@ -29,14 +29,18 @@ pub enum KeyspaceKind {
     MergeAtRead,
     /// Clients send operations, and a data type joins concurrent states.
     DataType,
+    /// The data type also takes puts and gets of whole values.
+    Documents,
     /// The owners agree on each write.
     Linearizable,
     /// The owners agree on each operation of a data type.
     LinearizableDataType,
+    /// The owners agree on each operation and each put of such a data type.
+    LinearizableDocuments,
 }
 
-/// An operation or an option that some kinds of keyspaces lack. Ranges, scans, watches, session tokens and backups work
-/// in all of them.
+/// An operation or an option that some kinds of keyspaces lack. Ranges, scans, watches, session tokens, validators and
+/// backups work in all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
     Put,
@@ -47,13 +51,12 @@ pub enum Feature {
     Touch,
     /// A write carries a causal context.
     Context,
-    /// A put, a delete or a touch has a condition.
+    /// A write has a condition.
     Condition,
     /// The operations, queries and states of a data type.
     Operation,
     /// A write has a sloppy quorum.
     Sloppy,
-    Validator,
 }
 
 /// What a feature does in one kind of keyspace.
@@ -98,7 +101,7 @@ pub enum PurgeRule {
 }
 
 impl Feature {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 9] = [
         Self::Put,
         Self::Get,
         Self::Delete,
@@ -108,7 +111,6 @@ impl Feature {
         Self::Condition,
         Self::Operation,
         Self::Sloppy,
-        Self::Validator,
     ];
 
     /// The name in the API and in the manual.
@@ -124,7 +126,6 @@ impl Feature {
             Self::Condition => "condition",
             Self::Operation => "apply, view",
             Self::Sloppy => "sloppy",
-            Self::Validator => "validator",
         }
     }
 }
@@ -149,7 +150,7 @@ const fn refused(because: &'static str, instead: &'static str) -> Support {
 const ERASE_INSTEAD: &str = "let its deletes erase: `mks keyspace alter NAME --deletes erase`";
 
 impl KeyspaceKind {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::LastWriteWins,
         Self::ErasingResolver,
         Self::MetadataResolver,
@@ -157,8 +158,10 @@ impl KeyspaceKind {
         Self::Siblings,
         Self::MergeAtRead,
         Self::DataType,
+        Self::Documents,
         Self::Linearizable,
         Self::LinearizableDataType,
+        Self::LinearizableDocuments,
     ];
 
     /// The name in the API and in the manual.
@@ -172,8 +175,10 @@ impl KeyspaceKind {
             Self::Siblings => "siblings",
             Self::MergeAtRead => "merge at read",
             Self::DataType => "data type",
+            Self::Documents => "documents",
             Self::Linearizable => "linearizable",
             Self::LinearizableDataType => "linearizable data type",
+            Self::LinearizableDocuments => "linearizable documents",
         }
     }
 
@@ -181,14 +186,11 @@ impl KeyspaceKind {
     #[must_use]
     pub const fn support(self, feature: Feature) -> Support {
         match feature {
-            Feature::Put | Feature::Get => self.unless_typed(refused(
+            Feature::Put | Feature::Get if !self.has_data_type() || self.has_documents() => Support::Works,
+            Feature::Put | Feature::Get => refused(
                 "has the data type {plugin}, so it takes no put or get",
                 "change its values with Apply (`mks apply`), and read them with View (`mks view`)",
-            )),
-            Feature::Validator => self.unless_typed(refused(
-                "has the data type {plugin}, so it takes no puts that a validator could check",
-                "let the data type refuse the operations that it does not want",
-            )),
+            ),
             Feature::Operation if self.has_data_type() => Support::Works,
             Feature::Operation => refused(
                 "has no data type, so it takes only put, get and delete",
@@ -213,7 +215,7 @@ impl KeyspaceKind {
 
     const fn has_data_type(self) -> bool {
         match self {
-            DataType | LinearizableDataType => true,
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => true,
             LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,
             Siblings | MergeAtRead | Linearizable => false,
         }
@@ -221,19 +223,26 @@ impl KeyspaceKind {
 
     const fn is_linearizable(self) -> bool {
         match self {
-            Linearizable | LinearizableDataType => true,
+            Linearizable | LinearizableDataType | LinearizableDocuments => true,
             LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,
-            Siblings | MergeAtRead | DataType => false,
+            Siblings | MergeAtRead | DataType | Documents => false,
         }
     }
 
-    const fn unless_typed(self, refusal: Support) -> Support {
-        if self.has_data_type() { refusal } else { Support::Works }
+    /// Whether concurrent writes leave states that a data type joins.
+    #[must_use]
+    pub const fn joins_states(self) -> bool {
+        self.has_data_type() && !self.is_linearizable()
+    }
+
+    const fn has_documents(self) -> bool {
+        matches!(self, Documents | LinearizableDocuments)
     }
 
     const fn delete(self) -> Support {
         match self {
-            LastWriteWins | ErasingResolver | DataType | Linearizable | LinearizableDataType => Support::Works,
+            LastWriteWins | ErasingResolver | Linearizable => Support::Works,
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => Support::Works,
             MetadataResolver | ValueResolver => Support::Limited("the resolver may overrule it"),
             Siblings | MergeAtRead => Support::Limited("it needs the context of a read"),
         }
@@ -241,8 +250,8 @@ impl KeyspaceKind {
 
     const fn ttl(self) -> Support {
         match self {
-            LastWriteWins | ErasingResolver | Siblings | MergeAtRead => Support::Works,
-            DataType | Linearizable | LinearizableDataType => Support::Works,
+            LastWriteWins | ErasingResolver | Siblings | MergeAtRead | Linearizable => Support::Works,
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => Support::Works,
             MetadataResolver | ValueResolver => refused(
                 "has the resolver {plugin}, with which an expired value could win over a later one",
                 ERASE_INSTEAD,
@@ -252,7 +261,8 @@ impl KeyspaceKind {
 
     const fn touch(self) -> Support {
         match self {
-            LastWriteWins | Linearizable | LinearizableDataType => Support::Works,
+            LastWriteWins | Linearizable => Support::Works,
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => Support::Works,
             MetadataResolver | ValueResolver => refused(
                 "has the resolver {plugin}, so its values have no lifetimes",
                 "put the value with the lifetime, after `mks keyspace alter NAME --deletes erase`",
@@ -262,12 +272,8 @@ impl KeyspaceKind {
                 "put the value again with the lifetime. If the resolver prefers the old version, delete the key first",
             ),
             Siblings | MergeAtRead => refused(
-                "is causal, but a touch needs last-write-wins or a linearizable one",
+                "keeps siblings, but a touch needs a single value",
                 "read the key, and put it with that context and the lifetime",
-            ),
-            DataType => refused(
-                "has a data type, but a touch needs last-write-wins or a linearizable one",
-                "send the lifetime with an operation",
             ),
         }
     }
@@ -278,7 +284,7 @@ impl KeyspaceKind {
             LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver | Linearizable => {
                 refused("is not causal and has no contexts", "send the write without one")
             }
-            DataType | LinearizableDataType => {
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => {
                 refused("has a data type, which takes no context", "send the write without one")
             }
         }
@@ -289,13 +295,14 @@ impl KeyspaceKind {
     pub const fn while_plugin_fails(self, feature: Feature) -> WhileFailing {
         use Feature as F;
         match (self, feature) {
-            (Self::Siblings | Self::Linearizable, _) | (Self::LinearizableDataType, F::Delete) => WhileFailing::Works,
-            (Self::DataType | Self::LinearizableDataType, _) => WhileFailing::Refused,
+            (Self::Siblings | Self::Linearizable, _) => WhileFailing::Works,
+            (LinearizableDataType | LinearizableDocuments, F::Delete) => WhileFailing::Works,
+            (DataType | Documents | LinearizableDataType | LinearizableDocuments, _) => WhileFailing::Refused,
             (_, F::Get | F::Touch) => WhileFailing::SiblingsOrError,
             (Self::MergeAtRead, _) | (Self::ErasingResolver, F::Delete) => WhileFailing::Works,
             (
                 Self::LastWriteWins | Self::ErasingResolver | Self::MetadataResolver | Self::ValueResolver,
-                F::Put | F::Delete | F::Ttl | F::Context | F::Condition | F::Operation | F::Sloppy | F::Validator,
+                F::Put | F::Delete | F::Ttl | F::Context | F::Condition | F::Operation | F::Sloppy,
             ) => WhileFailing::Undecided,
         }
     }
@@ -310,8 +317,10 @@ impl Keyspace {
     #[must_use]
     pub fn kind(&self) -> KeyspaceKind {
         match self.mode {
+            KeyspaceMode::Linearizable if self.has_documents() => KeyspaceKind::LinearizableDocuments,
             KeyspaceMode::Linearizable if self.typed() => KeyspaceKind::LinearizableDataType,
             KeyspaceMode::Linearizable => KeyspaceKind::Linearizable,
+            KeyspaceMode::Causal | KeyspaceMode::CausalErasing if self.has_documents() => KeyspaceKind::Documents,
             KeyspaceMode::Causal | KeyspaceMode::CausalErasing if self.typed() => KeyspaceKind::DataType,
             KeyspaceMode::Causal | KeyspaceMode::CausalErasing if self.role == Role::ReadMerger => {
                 KeyspaceKind::MergeAtRead
@@ -347,23 +356,21 @@ impl Keyspace {
     #[must_use]
     pub fn resolves_deletes(&self) -> bool {
         match self.kind() {
-            KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver => true,
-            KeyspaceKind::MergeAtRead => !self.mode.erases(),
-            KeyspaceKind::LastWriteWins | KeyspaceKind::ErasingResolver | KeyspaceKind::Siblings => false,
-            KeyspaceKind::DataType | KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => false,
+            MetadataResolver | ValueResolver => true,
+            MergeAtRead => !self.mode.erases(),
+            LastWriteWins | ErasingResolver | Siblings | Linearizable => false,
+            DataType | Documents | LinearizableDataType | LinearizableDocuments => false,
         }
     }
 
     #[must_use]
     pub fn purge_rule(&self) -> PurgeRule {
         match self.kind() {
-            KeyspaceKind::LastWriteWins | KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => {
-                PurgeRule::Latest
-            }
-            KeyspaceKind::ErasingResolver => PurgeRule::Erased,
-            KeyspaceKind::MetadataResolver => PurgeRule::IfResolverYields(self.policy().resolver),
-            KeyspaceKind::ValueResolver => PurgeRule::Never,
-            KeyspaceKind::Siblings | KeyspaceKind::MergeAtRead | KeyspaceKind::DataType => PurgeRule::Causal,
+            LastWriteWins | Linearizable | LinearizableDataType | LinearizableDocuments => PurgeRule::Latest,
+            ErasingResolver => PurgeRule::Erased,
+            MetadataResolver => PurgeRule::IfResolverYields(self.policy().resolver),
+            ValueResolver => PurgeRule::Never,
+            Siblings | MergeAtRead | DataType | Documents => PurgeRule::Causal,
         }
     }
 }

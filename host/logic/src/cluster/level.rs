@@ -26,8 +26,12 @@ use alloc::format;
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
 /// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
 ///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
-///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`].
+///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, data types have puts, gets, touches, validators and conditions, and filters search
+/// arrays.
+pub const DOCUMENTS_LEVEL: u32 = 8;
 
 /// From this feature level on, the epoch log has a [`super::Generation`]. A recovery raises the cluster to it.
 pub const RECOVERY_LEVEL: u32 = 8;

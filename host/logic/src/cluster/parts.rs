@@ -181,7 +181,7 @@ impl Keyspace {
     #[must_use]
     pub const fn policy(&self) -> Policy {
         let resolver = if self.quarantined { ResolverHash::NONE } else { self.resolver_hash };
-        Policy { resolver, causal: self.is_causal(), role: self.role, erases: self.mode.erases() }
+        Policy { resolver, causal: self.is_causal(), role: self.role.of_plugin(), erases: self.mode.erases() }
     }
 
     #[must_use]
@@ -198,6 +198,12 @@ impl Keyspace {
     #[must_use]
     pub const fn typed(&self) -> bool {
         self.policy().typed()
+    }
+
+    /// Whether the data type also takes puts and gets of whole values.
+    #[must_use]
+    pub const fn has_documents(&self) -> bool {
+        matches!(self.role, Role::DocumentType)
     }
 
     /// Whether both keyspaces use the same CRDT plugin, ignoring its version. Also true if neither uses a CRDT.

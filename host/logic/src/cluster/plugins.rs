@@ -282,7 +282,7 @@ impl State {
         if *name != full_name {
             return Err(Refusal::Invalid(format!("the plugin {hash:?} is {full_name}, not {name:?}")));
         }
-        if keyspace.role != plugin.role {
+        if keyspace.role.of_plugin() != plugin.role {
             return Err(Refusal::Invalid(format!(
                 "{full_name} is a {}, and keyspace {:?} needs a {}",
                 plugin.role.name(),

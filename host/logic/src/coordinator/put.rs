@@ -34,7 +34,6 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy, TypeError};
 use crate::protocol::answer::Reply;
-use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
 use alloc::collections::BTreeSet;
@@ -130,6 +129,8 @@ pub struct WriteOp {
     plugin_answer: Option<Bytes>,
     /// Whether the client has asked such a question.
     pub has_question: bool,
+    /// Whether the client has touched the value of a data type.
+    pub is_typed_touch: bool,
     /// The owners that have judged the put without a delete that another owner knows, as a bit set.
     uninformed: u32,
     /// The owners that were uninformed at some time. They have accepted the timestamp, so they help to order the write.
@@ -198,6 +199,7 @@ impl WriteOp {
             plugin_reply: None,
             plugin_answer: None,
             has_question: false,
+            is_typed_touch: false,
             uninformed: 0,
             uncounted: 0,
             is_overruled: false,
@@ -388,7 +390,7 @@ impl WriteOp {
             WriteOutcome::NotApplied(TypeError::NoSpace(_)) => {
                 return WriteStep::Done(Err(self.no_dot_error(Refused::Busy)));
             }
-            WriteOutcome::NotApplied(error) => return WriteStep::Done(Err(OpError::Type { error: error.clone() })),
+            WriteOutcome::NotApplied(error) => return WriteStep::Done(Err(error.clone().into())),
             WriteOutcome::Refused(refused) if self.lacks_dot() => {
                 self.refusals.insert(*refused);
                 return WriteStep::Done(Err(self.no_dot_error(*refused)));

@@ -12,8 +12,9 @@
 
 use crate::model::id::Incarnation;
 use crate::model::time::Hlc;
-use crate::model::version::{Lineage, Version};
+use crate::model::version::{Lineage, Version, value_digest};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Tells the living states of one key from the deleted and the expired ones.
@@ -54,7 +55,7 @@ impl Cutoffs {
     /// When what the deletes have left of a state was born. `None` if they have left nothing, and for a tombstone.
     #[must_use]
     pub fn birth(self, version: &Version) -> Option<Hlc> {
-        let survives = version.lineage.born >= self.deleted || self.trims && version.written >= self.deleted;
+        let survives = version.lineage.born >= self.deleted || self.trims && version.changed() >= self.deleted;
         (survives && !version.is_tombstone()).then(|| version.lineage.born.max(self.deleted))
     }
 
@@ -84,7 +85,7 @@ pub fn living_states(versions: &[Version], wall_ms: u64) -> Vec<Version> {
 pub fn discarded(versions: &[Version]) -> impl Iterator<Item = &Version> {
     let cutoffs = Cutoffs::of(versions, 0);
     let states = versions.iter().filter(|version| !version.is_tombstone());
-    states.filter(move |state| state.written >= cutoffs.deleted && cutoffs.birth(state).is_none())
+    states.filter(move |state| state.changed() >= cutoffs.deleted && cutoffs.birth(state).is_none())
 }
 
 /// Returns the expiry time of a CRDT value, in Unix milliseconds: the latest expiry among its sibling `states`. Zero
@@ -94,6 +95,14 @@ pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     // Zero means "never expires", so it must win the `max`. Subtracting 1 wrapped it to `u64::MAX`; adding 1 undoes
     // that.
     latest.map_or(0, |latest| latest.wrapping_add(1))
+}
+
+/// The version that shows a client the `value` of these living `states`.
+#[must_use]
+pub fn showing(states: &[Version], value: Bytes) -> Option<Version> {
+    let latest = states.iter().max_by_key(|version| version.timestamp())?.clone();
+    let (digest, expires_ms) = (value_digest(Some(&value)), expires_ms(states.iter()));
+    Some(Version { value: Some(value), digest, expires_ms, ..latest })
 }
 
 impl Lineage {
@@ -146,6 +155,18 @@ mod tests {
         versions[2].lineage.trims = true;
         assert_eq!((born(&versions, 10), discarded(&versions).count()), (vec![4], 0));
         assert_eq!(living_states(&versions, 10)[0].lineage.cutoff, Hlc::from_ms(7));
+    }
+
+    #[test]
+    fn a_touch_after_a_delete_keeps_only_a_state_that_was_changed_after_it() {
+        let touched = |changed_ms| {
+            let mut state = Version { written: Hlc::from_ms(9), ..state(4, 0) };
+            state.lineage.changed = Hlc::from_ms(changed_ms);
+            let mut deleted = tombstone(7);
+            deleted.lineage.trims = true;
+            born(&[state, deleted], 10)
+        };
+        assert_eq!([touched(6), touched(8)], [vec![], vec![4]]);
     }
 
     #[test]

@@ -6,13 +6,13 @@
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
 //!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff |
-//!        if they have `FLAG_EXPIRED_BY`: varint expired_by |
+//!        if they have `FLAG_EXPIRED_BY`: varint expired_by | if they have `FLAG_CHANGED`: varint changed |
 //!        if the flags have `FLAG_TRAIL`: an encoded `Trail`, with its attempts if they have `FLAG_ATTEMPTS`,
 //!        and with its answers if they have `FLAG_ANSWERS`
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
-//! [`Lineage`] explains `born`, `cutoff` and `expired_by`. Its field `trims` is a flag.
+//! [`Lineage`] explains `born`, `cutoff`, `expired_by` and `changed`. Its field `trims` is a flag.
 //!
 //! The checksum covers the meta part, and the digests in the meta part cover the values. A typical record (one version,
 //! no superseded dots) has format 1 and takes about 45 bytes in addition to its value.
@@ -50,14 +50,14 @@ pub const FORMAT_TRAIL: u8 = 4;
 pub const FORMAT_ATTEMPTS: u8 = 5;
 /// The format byte of a record whose [`Trail`] keeps answers for retries.
 pub const FORMAT_ANSWERS: u8 = 6;
-/// The format byte of a record whose [`Lineage`] trims, or has a time of expiry.
+/// The format byte of a record whose [`Lineage`] trims, or has a time of expiry or of change.
 pub const FORMAT_ERASURE: u8 = 7;
 
 const FORMATS: [u8; 7] =
     [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, FORMAT_ATTEMPTS, FORMAT_ANSWERS, FORMAT_ERASURE];
 
-/// The longest metadata of a version without a trail: eight varints, three words and the flags.
-const VERSION_BYTES_MAX: usize = 8 * 10 + 3 * 8 + 1;
+/// The longest metadata of a version without a trail: nine varints, three words and the flags.
+const VERSION_BYTES_MAX: usize = 9 * 10 + 3 * 8 + 1;
 
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_LINEAGE: u8 = 2;
@@ -66,6 +66,7 @@ const FLAG_ATTEMPTS: u8 = 8;
 const FLAG_ANSWERS: u8 = 16;
 const FLAG_TRIMS: u8 = 32;
 const FLAG_EXPIRED_BY: u8 = 64;
+const FLAG_CHANGED: u8 = 128;
 
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -182,7 +183,8 @@ impl Record {
 
     /// The earliest storage format that can hold the record.
     fn format(&self) -> u8 {
-        if self.versions.iter().any(|version| version.lineage.trims || version.lineage.expired_by != Hlc::ZERO) {
+        let is_recent = |lineage: Lineage| lineage.trims || lineage.expired_by.max(lineage.changed) != Hlc::ZERO;
+        if self.versions.iter().any(|version| is_recent(version.lineage)) {
             FORMAT_ERASURE
         } else if self.versions.iter().any(has_answers) {
             FORMAT_ANSWERS
@@ -354,7 +356,6 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
     put_varint(out, version.epoch.0);
     put_varint(out, version.expires_ms);
     let has_lineage = version.lineage != Lineage::NONE;
-    let has_expired_by = version.lineage.expired_by != Hlc::ZERO;
     let has_trail = version.trail.is_some();
     let flags = [
         (version.is_tombstone(), FLAG_TOMBSTONE),
@@ -363,7 +364,8 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
         (has_attempts(version), FLAG_ATTEMPTS),
         (has_answers(version), FLAG_ANSWERS),
         (version.lineage.trims, FLAG_TRIMS),
-        (has_expired_by, FLAG_EXPIRED_BY),
+        (version.lineage.expired_by != Hlc::ZERO, FLAG_EXPIRED_BY),
+        (version.lineage.changed != Hlc::ZERO, FLAG_CHANGED),
     ];
     out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
     out.put_u64_le(version.digest);
@@ -372,8 +374,8 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
         out.put_u64_le(version.lineage.born.0);
         put_varint(out, version.lineage.cutoff.0);
     }
-    if has_expired_by {
-        put_varint(out, version.lineage.expired_by.0);
+    for time in [version.lineage.expired_by, version.lineage.changed].into_iter().filter(|time| *time != Hlc::ZERO) {
+        put_varint(out, time.0);
     }
 }
 
@@ -391,7 +393,7 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     let size = usize::try_from(get_varint(meta)?).map_err(|_| DecodeError::Malformed)?;
     let (lineage, flags) = match flags & FLAG_LINEAGE {
         0 => (Lineage::NONE, flags),
-        _ => (decode_lineage(meta, flags)?, flags & !(FLAG_LINEAGE | FLAG_TRIMS | FLAG_EXPIRED_BY)),
+        _ => (decode_lineage(meta, flags)?, flags & !(FLAG_LINEAGE | FLAG_TRIMS | FLAG_EXPIRED_BY | FLAG_CHANGED)),
     };
     let trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0, flags & FLAG_ANSWERS != 0) {
         (true, has_attempts, false) => Some(Arc::new(Trail::decode(meta, has_attempts)?)),
@@ -410,11 +412,13 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
 
 fn decode_lineage(meta: &mut Bytes, flags: u8) -> Result<Lineage, DecodeError> {
     let (born, cutoff) = (Hlc(get_u64(meta)?), Hlc(get_varint(meta)?));
-    let has_expired_by = flags & FLAG_EXPIRED_BY != 0;
-    let expired_by = if has_expired_by { Hlc(get_varint(meta)?) } else { Hlc::ZERO };
-    let lineage = Lineage { born, cutoff, trims: flags & FLAG_TRIMS != 0, expired_by };
-    let is_needless = lineage == Lineage::NONE || has_expired_by && expired_by == Hlc::ZERO;
-    if is_needless { Err(DecodeError::Malformed) } else { Ok(lineage) }
+    let mut time = |flag: u8| match flags & flag {
+        0 => Ok(Hlc::ZERO),
+        _ => Some(Hlc(get_varint(meta)?)).filter(|time| *time != Hlc::ZERO).ok_or(DecodeError::Malformed),
+    };
+    let (expired_by, changed) = (time(FLAG_EXPIRED_BY)?, time(FLAG_CHANGED)?);
+    let lineage = Lineage { born, cutoff, trims: flags & FLAG_TRIMS != 0, expired_by, changed };
+    if lineage == Lineage::NONE { Err(DecodeError::Malformed) } else { Ok(lineage) }
 }
 
 /// The low 32 bits of XXH3, which suffice to detect corruption.

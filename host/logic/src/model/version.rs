@@ -43,10 +43,13 @@ pub struct Lineage {
     pub trims: bool,
     /// When a write last found that values had expired. Unlike the cutoff, it removes no value that was renewed.
     pub expired_by: Hlc,
+    /// When the content was last changed, if the version only repeats it, as after a touch. Zero otherwise.
+    pub changed: Hlc,
 }
 
 impl Lineage {
-    pub const NONE: Self = Self { born: Hlc::ZERO, cutoff: Hlc::ZERO, trims: false, expired_by: Hlc::ZERO };
+    pub const NONE: Self =
+        Self { born: Hlc::ZERO, cutoff: Hlc::ZERO, trims: false, expired_by: Hlc::ZERO, changed: Hlc::ZERO };
 }
 
 /// The sort key by which last-write-wins orders versions. The fields are compared in this order: `written`,
@@ -110,6 +113,12 @@ impl Version {
         let (incarnation, counter) = ((id >> 64) as u64, id as u64);
         let is_dot = incarnation / Self::RESTORED_BIT == 1 && (1..=u64::from(u32::MAX)).contains(&counter);
         is_dot.then_some(Dot { node: NodeId(0), incarnation: Incarnation(incarnation), counter })
+    }
+
+    /// When the state of a data type was last changed.
+    #[must_use]
+    pub fn changed(&self) -> Hlc {
+        if self.lineage.changed == Hlc::ZERO { self.written } else { self.lineage.changed }
     }
 
     /// The revision of the value. `None` outside linearizable keyspaces.

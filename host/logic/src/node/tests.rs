@@ -18,6 +18,7 @@ mod merging;
 mod order;
 mod owner;
 mod dedup;
+mod documents;
 mod questions;
 mod queues;
 mod regions;

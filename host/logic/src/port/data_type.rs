@@ -1,5 +1,6 @@
 //! The interface to data types (CRDTs).
 
+use super::inspector::InspectError;
 use super::resolver::ResolverHash;
 use crate::model::id::Dot;
 use crate::model::time::Hlc;
@@ -49,6 +50,14 @@ pub trait DataTypes: Send + Sync {
     /// [`TypeError`] if the plugin fails, or can't tell old content from new.
     fn drop_before(&self, _data_type: ResolverHash, _state: &Bytes, _cutoff: Hlc) -> Result<Bytes, TypeError> {
         Err(TypeError::lacks_trimming())
+    }
+
+    /// Returns the operation that replaces the whole value by `value`.
+    ///
+    /// # Errors
+    /// [`TypeError`] if the plugin rejects the value, fails, or has no documents.
+    fn replacement(&self, _data_type: ResolverHash, _value: &Bytes) -> Result<Bytes, TypeError> {
+        Err(TypeError::lacks_documents())
     }
 
     /// Records which key and client connection caused a plugin failure, so that one bad key or client can't get the
@@ -141,9 +150,27 @@ pub enum TypeError {
          plugin alter {0} --release`, or alter the keyspace to another version of it"
     )]
     Quarantined(String),
+    /// The keyspace's validator refuses the value that the write would leave, for this reason.
+    #[error("{0}")]
+    Invalid(String),
+    /// The keyspace's validator has failed.
+    #[error(transparent)]
+    Validator(InspectError),
 }
 
 impl TypeError {
+    /// Whether the write would fail again on the same state.
+    #[must_use]
+    pub const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::Invalid(_))
+    }
+
+    /// The error for a put that meets the rollback of its data type to a version without documents.
+    #[must_use]
+    pub fn lacks_documents() -> Self {
+        Self::Refused("this version of the data type takes no puts. Send an operation".into())
+    }
+
     /// The error for a straddling state, after a keyspace has gone back to a version that does not export `trimming`.
     #[must_use]
     pub fn lacks_trimming() -> Self {

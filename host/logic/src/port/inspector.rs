@@ -1,6 +1,7 @@
-//! The interface to inspectors: the plugins that validate puts and filter reads.
+//! The interface to inspectors: the plugins that validate values and filter reads.
 
 use super::resolver::ResolverHash;
+use crate::model::id::Key;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -19,6 +20,22 @@ pub trait Inspectors: Send + Sync {
     ) -> Result<Vec<Finding>, InspectError>;
 }
 
+/// Turns a validator's findings about one row into its reason to refuse that row, if it has one.
+///
+/// # Errors
+/// If the validator has failed. It has no argument, so the client is never at fault.
+pub fn objection(findings: Result<Vec<Finding>, InspectError>) -> Result<Option<String>, InspectError> {
+    match findings.map(|mut findings| findings.pop()) {
+        Ok(Some(Finding::Keep)) => Ok(None),
+        Ok(Some(Finding::Reject(reason))) => Ok(Some(reason)),
+        Ok(Some(Finding::Replace(_)) | None) => {
+            Err(InspectError::Failed("a validator must keep or reject a value".into()))
+        }
+        Err(InspectError::Refused(why)) => Err(InspectError::Failed(why)),
+        Err(error) => Err(error),
+    }
+}
+
 /// One value with its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InspectedRow {
@@ -28,6 +45,11 @@ pub struct InspectedRow {
 }
 
 impl InspectedRow {
+    #[must_use]
+    pub fn of(key: &Key, value: Bytes) -> Self {
+        Self { partition_key: key.partition_key.clone(), sort_key: key.sort_key.clone(), value }
+    }
+
     /// The size of the key and the value together.
     #[must_use]
     pub fn bytes(&self) -> usize {

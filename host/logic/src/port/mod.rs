@@ -3,8 +3,8 @@
 mod store;
 mod resolver;
 mod rivals;
-mod data_type;
 mod inspector;
+mod data_type;
 mod adapter;
 mod engine;
 
@@ -13,7 +13,7 @@ pub use data_type::{DataTypes, NewState, States, TypeError};
 pub use engine::{
     EngineStats, FileError, Files, KeyRange, Location, Locations, MAINTAIN_BYTES, Page, PluginEngine, StartEngine,
 };
-pub use inspector::{Finding, InspectError, InspectedRow, Inspectors};
+pub use inspector::{Finding, InspectError, InspectedRow, Inspectors, objection};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 pub(crate) use rivals::kept;
 pub use rivals::{TwoConflicts, siblings};

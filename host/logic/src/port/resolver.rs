@@ -63,15 +63,24 @@ pub enum Role {
     WriteMerger,
     /// A validator or a filter, which [`super::Inspectors`] runs. It is never the resolver of a keyspace.
     Inspector,
+    /// A data type that also takes puts and gets of whole values. Only keyspaces have this role: the plugin itself is
+    /// a [`Self::DataType`], as it is for earlier releases.
+    DocumentType,
 }
 
 impl Role {
+    /// The role of the plugin behind a keyspace with this role.
+    #[must_use]
+    pub const fn of_plugin(self) -> Self {
+        if matches!(self, Self::DocumentType) { Self::DataType } else { self }
+    }
+
     /// The human-readable name of this kind of plugin.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Resolver => "resolver",
-            Self::DataType => "data type",
+            Self::DataType | Self::DocumentType => "data type",
             Self::ReadMerger => "resolver that merges at read",
             Self::WriteMerger => "resolver that looks at values at write",
             Self::Inspector => "inspector",

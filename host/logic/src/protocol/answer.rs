@@ -63,6 +63,8 @@ pub enum Answer {
     Viewed {
         /// The data type's answer to the query. `None` if the key does not exist.
         answer: Option<Bytes>,
+        /// In a linearizable keyspace: the revision of the value.
+        revision: Option<Hlc>,
     },
     /// One page of the results of a range or a scan.
     Listed {
@@ -93,7 +95,7 @@ impl Answer {
     pub fn read_bytes(&self) -> usize {
         match self {
             Self::Found { versions, .. } => versions.iter().map(Version::value_bytes).sum(),
-            Self::Viewed { answer: Some(answer) } | Self::Applied { answer: Some(answer), .. } => answer.len(),
+            Self::Viewed { answer: Some(answer), .. } | Self::Applied { answer: Some(answer), .. } => answer.len(),
             Self::Listed { found, .. } => found.iter().map(Listed::bytes).sum(),
             Self::Packed(packed) => packed.bytes(),
             _ => 0,

@@ -184,7 +184,7 @@ pub enum OpError {
     /// No owner could give a backup complete and correct records. The text says why, and what to do.
     #[error("{0}")]
     NotPacked(String),
-    /// The validator of the keyspace has refused the value of a put. `retried`: an earlier attempt may have passed,
+    /// The validator of the keyspace has refused a value. `retried`: an earlier attempt may have passed,
     /// before the keyspace got this validator.
     #[error(
         "the validator of the keyspace refuses the value: {reason}. {}",
@@ -215,6 +215,17 @@ pub enum WriteEffect {
     /// Nothing. The error is the verdict on the request itself, so it holds for all attempts.
     Rejected,
     Unknown,
+}
+
+impl From<TypeError> for OpError {
+    fn from(error: TypeError) -> Self {
+        match error {
+            // A write of a data type is validated only after the owner has found no earlier attempt.
+            TypeError::Invalid(reason) => Self::ValueRefused { reason, retried: false },
+            TypeError::Validator(error) => Self::Inspector { error },
+            error => Self::Type { error },
+        }
+    }
 }
 
 impl OpError {

@@ -179,6 +179,8 @@ pub struct Filter {
     pub plugin: ResolverHash,
     /// The client's input, in the plugin's own format.
     pub argument: Bytes,
+    /// The plugin acts as a validator. Only the values that it refuses are returned, each replaced by the reason.
+    pub shows_refused: bool,
 }
 
 /// One result of a range read or a scan, as the client receives it: a key with its versions.

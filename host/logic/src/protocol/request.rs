@@ -1,7 +1,8 @@
 //! A client request: an operation with its options.
 
 use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, State, TOUCH_LEVEL, UNDO_LEVEL,
+    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, State,
+    TOUCH_LEVEL, UNDO_LEVEL,
 };
 use crate::model::context::Context;
 use crate::model::id::{Dot, NodeId, PartitionId};
@@ -76,8 +77,8 @@ pub struct Request {
     pub connection: u64,
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
-    /// For a put, delete or touch in a linearizable keyspace: apply it only if this holds. Items of a batch have
-    /// their own conditions. A restore may also put the state of a data type only if its key is absent.
+    /// For a write in a linearizable keyspace: apply it only if this holds. Items of a batch have their own
+    /// conditions. A restore may also put the state of a data type only if its key is absent.
     pub condition: Option<Condition>,
     pub origin: Origin,
     /// For a put or a delete of a restore or an undo: it gets the timestamp directly after this one, and loses ties.
@@ -197,6 +198,7 @@ impl Request {
         let needs = [
             (session.is_some(), QUERIES_LEVEL),
             (condition.is_some(), LINEARIZABLE_LEVEL),
+            (condition.is_some() && matches!(operation, Operation::Apply { .. }), DOCUMENTS_LEVEL),
             (*origin == Origin::Restore, BACKUP_LEVEL),
             (*origin == Origin::Undo, UNDO_LEVEL),
             (*keeps_ttl, TOUCH_LEVEL),

@@ -1,15 +1,16 @@
 //! Applies clients' requests to the latest version of a key in a linearizable keyspace.
 //!
-//! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type. It
-//! touches no store: the result takes effect only when a majority of the owners accept it.
+//! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type and
+//! its validator. It touches no store: the result takes effect only when a majority of the owners accept it.
 
-use crate::model::id::{Dot, Incarnation};
+use super::validate::validate;
+use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
 use crate::model::trail::{
     ANSWER_BYTES_MAX, Arrival, Attempt, QUESTION_HASH_BYTES, RETRY_WINDOW_MS, Trail, TrailEntry,
 };
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{DataTypes, NewState, ResolverHash, TypeError};
+use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
 use crate::protocol::operation::Condition;
 use alloc::format;
@@ -17,13 +18,27 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The data type plugin of a keyspace, if it has one.
-type DataType<'a> = Option<(&'a dyn DataTypes, ResolverHash)>;
+/// What a round needs to call the data type of its key, and the validators of its commands.
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "borrowed trait objects")]
+pub struct TypePlugins<'a> {
+    pub types: &'a dyn DataTypes,
+    pub inspectors: &'a dyn Inspectors,
+    pub key: &'a Key,
+    pub data_type: ResolverHash,
+    pub has_documents: bool,
+}
+
+impl TypePlugins<'_> {
+    fn view(self, state: Option<&Bytes>, question: &Bytes) -> Result<Bytes, TypeError> {
+        self.types.view(self.data_type, state.map_or(&[], core::slice::from_ref), question)
+    }
+}
 
 /// The state of a key while the requests of a round are applied to it.
 struct Register<'a> {
     draft: &'a Draft,
-    data_type: DataType<'a>,
+    plugins: Option<TypePlugins<'a>>,
     value: Option<Bytes>,
     digest: u64,
     expires_ms: u64,
@@ -40,8 +55,8 @@ struct Evaluated {
 
 /// Applies the requests of `draft` in order. Returns the version to propose, and the result of each request.
 #[must_use]
-pub fn decide(draft: &Draft, data_type: DataType<'_>) -> Decision {
-    let mut register = Register::of(draft, data_type);
+pub fn decide(draft: &Draft, plugins: Option<TypePlugins<'_>>) -> Decision {
+    let mut register = Register::of(draft, plugins);
     let revisions = (draft.ballot.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64)..=draft.ballot.0;
     let results = draft.commands.iter().zip(revisions).map(|(command, at)| register.run(command, Hlc(at))).collect();
     let trail = core::mem::take(&mut register.trail);
@@ -54,7 +69,7 @@ fn question_hash(command: &Command) -> Option<[u8; QUESTION_HASH_BYTES]> {
 }
 
 impl<'a> Register<'a> {
-    fn of(draft: &'a Draft, data_type: DataType<'a>) -> Self {
+    fn of(draft: &'a Draft, plugins: Option<TypePlugins<'a>>) -> Self {
         let base = draft.base.as_ref();
         let trail = base.and_then(|base| base.trail.as_deref().cloned());
         // Only whole rounds are purged. The watermark may lie among the revisions of a later round.
@@ -62,7 +77,7 @@ impl<'a> Register<'a> {
         let trail = trail.unwrap_or_else(|| Trail::forgetting(purged_ballot));
         let (value, digest, expires_ms) =
             base.map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
-        let mut register = Self { draft, data_type, value, digest, expires_ms, trail, is_change: false };
+        let mut register = Self { draft, plugins, value, digest, expires_ms, trail, is_change: false };
         register.expire();
         register
     }
@@ -101,6 +116,17 @@ impl<'a> Register<'a> {
         self.revision().map(|revision| self.version(Trail::of_revision(revision)))
     }
 
+    /// The result of a write whose condition does not hold.
+    fn condition_failed(&self) -> Decided {
+        let documents = self.plugins.filter(|plugins| plugins.has_documents);
+        let Some((plugins, current)) = documents.zip(self.current()) else {
+            return Decided::ConditionFailed(self.current());
+        };
+        plugins.view(current.value.as_ref(), &Bytes::new()).map_or_else(Decided::NotApplied, |value| {
+            Decided::DocumentDiffers(Version { digest: value_digest(Some(&value)), value: Some(value), ..current })
+        })
+    }
+
     /// Runs one request. If it writes, its revision is `revision`.
     fn run(&mut self, command: &Command, revision: Hlc) -> Decided {
         if command.action == Action::Read {
@@ -116,7 +142,8 @@ impl<'a> Register<'a> {
         let is_applied = matches!(result, Decided::Applied { .. });
         // Record the rejection of a retry too. Another attempt may still be on its way, and must not succeed after the
         // client was told that the write failed.
-        let is_rejected = matches!(result, Decided::ConditionFailed(_) | Decided::NotApplied(TypeError::Refused(_)));
+        let is_rejected = matches!(result, Decided::ConditionFailed(_) | Decided::DocumentDiffers(_))
+            || matches!(&result, Decided::NotApplied(error) if error.is_refusal());
         let may_have_copy = command.arrival.attempt != Attempt::First || command.proposed.is_some();
         if is_applied || is_rejected && may_have_copy {
             let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
@@ -147,7 +174,9 @@ impl<'a> Register<'a> {
             return Decided::Applied { revision: earlier.revision, reply: None, answer };
         }
         match command.condition {
-            Some(condition) if !condition.holds(self.revision()) => Decided::ConditionFailed(self.current()),
+            Some(condition) if !condition.holds(self.revision()) => self.condition_failed(),
+            // A plugin may have refused the earlier attempt, although its condition held.
+            Some(_) if command.action.is_typed() => self.repeat_refusal(command, earlier),
             // The condition holds by now, so the current value would contradict the failure. Show the state that the
             // earlier attempt found instead. Its value is gone, but the trail may still have its revision.
             Some(Condition::Absent) => self.trail.revision_before(earlier).map_or(Decided::Forgotten, |revision| {
@@ -155,12 +184,15 @@ impl<'a> Register<'a> {
             }),
             Some(Condition::Present) => Decided::ConditionFailed(None),
             Some(Condition::Revision(_)) => Decided::Forgotten,
-            // The trail does not store the text of a refusal. So ask the plugin again, and discard any new state.
-            None => Decided::NotApplied(match self.evaluate(command, earlier.revision) {
-                Err(refusal @ TypeError::Refused(_)) => refusal,
-                _ => TypeError::Refused("the data type refused an earlier attempt of this request".into()),
-            }),
+            None => self.repeat_refusal(command, earlier),
         }
+    }
+
+    /// The trail does not store the text of a refusal. So this asks the plugins again, and discards any new state.
+    fn repeat_refusal(&self, command: &Command, earlier: TrailEntry) -> Decided {
+        let refusal = self.evaluate(command, earlier.revision).err().filter(TypeError::is_refusal);
+        let unknown = || TypeError::Refused("an earlier attempt of this request was refused".into());
+        Decided::NotApplied(refusal.unwrap_or_else(unknown))
     }
 
     /// Whether another copy of the write could be among the writes that the trail no longer lists.
@@ -178,7 +210,7 @@ impl<'a> Register<'a> {
 
     fn write(&mut self, command: &Command, revision: Hlc) -> Decided {
         if command.condition.is_some_and(|condition| !condition.holds(self.revision())) {
-            return Decided::ConditionFailed(self.current());
+            return self.condition_failed();
         }
         match self.evaluate(command, revision) {
             Ok(Evaluated { value, reply, answer }) => {
@@ -200,9 +232,11 @@ impl<'a> Register<'a> {
     /// Computes a write, and answers its question.
     fn evaluate(&self, command: &Command, revision: Hlc) -> Result<Evaluated, TypeError> {
         let (value, reply) = self.next_value(command, revision)?;
-        let asked = self.data_type.zip(command.question.as_ref());
-        let answer =
-            asked.map(|((types, plugin), question)| types.view(plugin, value.as_slice(), question)).transpose()?;
+        if let (Some(plugins), Some(validator), Some(state)) = (self.plugins, command.validator, &value) {
+            validate((plugins.types, plugins.data_type), (plugins.inspectors, validator), plugins.key, state)?;
+        }
+        let asked = self.plugins.zip(command.question.as_ref());
+        let answer = asked.map(|(plugins, question)| plugins.view(value.as_ref(), question)).transpose()?;
         let bytes = answer.as_ref().map_or(0, Bytes::len);
         if bytes > ANSWER_BYTES_MAX {
             return Err(TypeError::Refused(format!(
@@ -215,23 +249,30 @@ impl<'a> Register<'a> {
 
     /// Returns the value after a write, and the data type's reply to the client.
     fn next_value(&self, command: &Command, revision: Hlc) -> Result<(Option<Bytes>, Option<Bytes>), TypeError> {
-        let data_type = || self.data_type.ok_or(TypeError::Unknown(ResolverHash::NONE));
+        let data_type = || {
+            let plugins = self.plugins.ok_or(TypeError::Unknown(ResolverHash::NONE))?;
+            Ok((plugins.types, plugins.data_type))
+        };
+        let apply = |operation: &Bytes| {
+            // All operations run in one sequence, so the plugin sees a single actor whose counter is the revision.
+            // Two keys can have equal revisions. Each key is its own actor, so that the dots still differ.
+            let (types, plugin) = data_type()?;
+            let incarnation = Incarnation(self.draft.key_hash);
+            let at = (Dot { incarnation, counter: revision.0, ..Version::REGISTER_DOT }, revision);
+            let applied = types.apply(plugin, at, self.value.as_slice(), operation);
+            if let Err(TypeError::Failed(reason)) = &applied {
+                let input_bytes = self.value.as_ref().map_or(0, Bytes::len) + operation.len();
+                types.blame(plugin, self.draft.key_hash, command.connection, input_bytes, reason);
+            }
+            applied.map(|NewState { state, reply }| (Some(state), reply))
+        };
         match &command.action {
             Action::Read | Action::Touch => Ok((self.value.clone(), None)),
             Action::Put(value) => Ok((Some(value.clone()), None)),
             Action::Delete => Ok((None, None)),
-            Action::Apply(operation) => {
-                // All operations run in one sequence, so the plugin sees a single actor whose counter is the revision.
-                // Two keys can have equal revisions. Each key is its own actor, so that the dots still differ.
-                let (types, plugin) = data_type()?;
-                let incarnation = Incarnation(self.draft.key_hash);
-                let at = (Dot { incarnation, counter: revision.0, ..Version::REGISTER_DOT }, revision);
-                let applied = types.apply(plugin, at, self.value.as_slice(), operation);
-                if let Err(TypeError::Failed(reason)) = &applied {
-                    let input_bytes = self.value.as_ref().map_or(0, Bytes::len) + operation.len();
-                    types.blame(plugin, self.draft.key_hash, command.connection, input_bytes, reason);
-                }
-                applied.map(|NewState { state, reply }| (Some(state), reply))
+            Action::Apply(operation) => apply(operation),
+            Action::PutDocument(value) => {
+                apply(&data_type().and_then(|(types, plugin)| types.replacement(plugin, value))?)
             }
             // Joining the state with itself makes the plugin decode it, which validates the client's input.
             Action::PutState(state) => {

@@ -4,6 +4,7 @@
 //! Each runs as a disk job: [`crate::protocol::job::Job::run`] calls these functions on a disk thread.
 
 mod ports;
+mod validate;
 mod read;
 mod page;
 mod pack;
@@ -19,7 +20,7 @@ pub mod bound;
 mod decide;
 mod run;
 
-pub use decide::decide;
+pub use decide::{TypePlugins, decide};
 pub use merge::{
     ConcurrentWrites, Fsync, MergeStats, Reading, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed,
     needs_fsync, new_keys_limit_bytes, rivals, sync_writes, visible,

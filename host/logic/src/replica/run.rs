@@ -1,7 +1,7 @@
 //! Runs a disk job against a store. The server, the simulator and the tests all use this one function.
 
 use crate::protocol::job::{Done, Job, Outcome};
-use crate::replica::{self, Ports, bound, hint, moves, pack, purge, read, scrub, sync};
+use crate::replica::{self, Ports, TypePlugins, bound, hint, moves, pack, purge, read, scrub, sync};
 use alloc::boxed::Box;
 use core::slice;
 
@@ -35,7 +35,10 @@ impl Job {
             Self::Gc(job) => Outcome::Gc(purge::work(ports, &job.work)),
             Self::Bound(job) => Outcome::Bound(bound::raise(ports.store, job.raise_to).ok()),
             Self::Decide(job) => {
-                Outcome::Decided(Box::new(replica::decide(&job.draft, Some((ports.types, job.plugin)))))
+                let (Ports { types, inspectors, .. }, key) = (ports, &job.key);
+                let plugins =
+                    TypePlugins { types, inspectors, key, data_type: job.plugin, has_documents: job.has_documents };
+                Outcome::Decided(Box::new(replica::decide(&job.draft, Some(plugins))))
             }
         };
         let done = self.done(outcome);

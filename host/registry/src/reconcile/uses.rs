@@ -3,7 +3,7 @@
 use super::Reconciler;
 use crate::registry::built_in;
 use mks_logic::cluster::{Copies, Entry, Keyspace, PLUGIN_USES_LEVEL, State, TRIM_LEVEL};
-use mks_logic::port::ResolverHash;
+use mks_logic::port::{ResolverHash, Role};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -34,26 +34,26 @@ impl Reconciler {
         self.replaced_types.keys().copied().collect()
     }
 
-    /// A keyspace keeps the build of its built-in data type. Those of earlier releases can't trim, and `json` could mix
-    /// two replacements. So once all members run this release, such a keyspace gets this node's build, which reads the
-    /// same states. Every member proposes that, and the first proposal takes effect.
+    /// A keyspace keeps the build of its built-in data type. Those of earlier releases can't trim and have no documents,
+    /// and `json` could mix two replacements. So once all members run this release, such a keyspace gets this node's
+    /// build, which reads the same states. A keyspace whose type has documents gets that role then. Every member
+    /// proposes that, and the first proposal takes effect.
     pub(super) async fn correct_types(&mut self, state: &State) {
         for (id, keyspace) in state.keyspaces.iter().filter(|_| state.level >= TRIM_LEVEL) {
             let hash = keyspace.resolver_hash;
-            let is_built_in_type = keyspace.typed() && !state.plugins.contains_key(&hash);
-            if !is_built_in_type
-                || self.current_types.contains(&hash)
-                || !self.plugins.is_ready(hash)
-                || !self.is_due(hash)
-            {
+            if keyspace.role != Role::DataType || !self.plugins.is_ready(hash) || !self.is_due(hash) {
                 continue;
             }
-            let Some(resolver_hash) = self.correction(keyspace).await else {
-                self.current_types.insert(hash);
+            let is_current = state.plugins.contains_key(&hash) || self.current_types.contains(&hash);
+            let correction = if is_current { None } else { self.correction(keyspace).await };
+            self.current_types.extend(Some(hash).filter(|_| !is_current && correction.is_none()));
+            let resolver_hash = correction.unwrap_or(hash);
+            let role = self.plugins.role_of_type(resolver_hash, state.level);
+            if (resolver_hash, role) == (hash, keyspace.role) {
                 continue;
-            };
+            }
             let Copies { n, r, w } = state.copies_wanted(*id).unwrap_or(keyspace.copies());
-            let keyspace = Keyspace { n, r, w, resolver_hash, ..keyspace.clone() };
+            let keyspace = Keyspace { n, r, w, resolver_hash, role, ..keyspace.clone() };
             if !self.propose(Entry::AlterPlanned { keyspace, seen: state.epoch }).await {
                 self.back_off(hash);
             }

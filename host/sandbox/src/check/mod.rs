@@ -438,6 +438,11 @@ impl mks_laws::DataType for TestedDataType<'_> {
         self.with_instance(life, |instance| self.data_type.drop_before_in(instance, state, cutoff))
     }
 
+    fn replacement(&self, value: &[u8]) -> Option<Result<Result<Vec<u8>, String>, String>> {
+        let call = |instance: &mut _| self.data_type.replacement_in(instance, value);
+        self.data_type.has_documents().then(|| self.with_instance(Life::Fresh, call))
+    }
+
     fn has_fresh_instances(&self) -> bool {
         true
     }

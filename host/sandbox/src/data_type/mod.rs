@@ -11,7 +11,9 @@
 mod error;
 mod limits;
 mod trimming;
+mod documents;
 
+pub use documents::exports_documents;
 pub use error::DataTypeError;
 pub(crate) use limits::CallLimits;
 
@@ -22,7 +24,7 @@ use crate::loader::{Interface, Loader, check_info};
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
 use crate::runtime::bindings::meanings::meaning;
-use crate::runtime::bindings::trimmable;
+use crate::runtime::bindings::{replaceable, trimmable};
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
@@ -44,6 +46,8 @@ const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 const MEANING: Interface = Interface("my-key-store:meaning/meaning@0.1.0");
 /// The WIT interface of data types that can tell old content from new.
 const TRIMMING: Interface = Interface("my-key-store:trimming/trimming@0.1.0");
+/// The WIT interface of data types that take puts.
+const DOCUMENTS: Interface = Interface("my-key-store:documents/documents@0.1.0");
 /// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
 pub const STATES_MAX: usize = 64;
 /// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
@@ -78,6 +82,7 @@ pub struct DataType {
     delta: Option<crdt_delta::GuestIndices>,
     meaning: Option<meaning::GuestIndices>,
     trimming: Option<trimmable::trimming::GuestIndices>,
+    documents: Option<replaceable::documents::GuestIndices>,
     limits: CallLimits,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
@@ -93,6 +98,7 @@ pub(crate) struct Instance {
     delta: Option<crdt_delta::Guest>,
     meaning: Option<meaning::Guest>,
     trimming: Option<trimmable::trimming::Guest>,
+    documents: Option<replaceable::documents::Guest>,
 }
 
 impl Instance {
@@ -136,6 +142,8 @@ impl DataType {
         let trims = loader.exports(&loaded.component).iter().any(|export| TRIMMING.is_of_same_name(export));
         let trimming = trims.then(|| trimmable::trimming::GuestIndices::new(&component));
         let trimming = trimming.transpose().map_err(wrong(TRIMMING))?;
+        let documents = exports_documents(bytes).then(|| replaceable::documents::GuestIndices::new(&component));
+        let documents = documents.transpose().map_err(wrong(DOCUMENTS))?;
         let hash = ResolverHash(*loaded.hash.as_bytes());
         let mut data_type = Self {
             hash,
@@ -147,6 +155,7 @@ impl DataType {
             delta,
             meaning,
             trimming,
+            documents,
             limits,
             builtin: false,
             circuit_breaker: CircuitBreaker::default(),
@@ -158,6 +167,7 @@ impl DataType {
         let info = info.map_err(|error| failed(engine.call_error(Deadline::LOADING, &instance.store, &error)))?;
         check_info(source, &info.name, &info.version)?;
         loader.check_parameters(&info.name, &loaded, &data_type.component, limits.budget.base_bytes)?;
+        data_type.activity.keep_remarks();
         data_type.name = info.name;
         data_type.version = loaded.version(info.version);
         Ok(data_type)
@@ -431,7 +441,9 @@ impl DataType {
         let meaning = meaning.transpose().map_err(explain)?;
         let trimming = self.trimming.as_ref().map(|trimming| trimming.load(&mut store, &exports));
         let trimming = trimming.transpose().map_err(explain)?;
-        Ok(Instance { crdt, meaning, trimming, delta: delta.transpose().map_err(explain)?, store })
+        let documents = self.documents.as_ref().map(|documents| documents.load(&mut store, &exports));
+        let documents = documents.transpose().map_err(explain)?;
+        Ok(Instance { crdt, meaning, trimming, documents, delta: delta.transpose().map_err(explain)?, store })
     }
 
     /// Runs `call` in a new plugin instance, and updates the call statistics. `input_bytes` determines the time and

@@ -1,8 +1,9 @@
-//! Reads and appends the custom sections of the outermost component.
+//! Reads the sections of the outermost component, and appends custom ones.
 
-use wasmparser::{BinaryReader, BinaryReaderError};
+use wasmparser::{BinaryReader, BinaryReaderError, ComponentExportSectionReader};
 
 const CUSTOM_SECTION_ID: u8 = 0;
+const EXPORT_SECTION_ID: u8 = 11;
 /// The size of the magic number and the version with which a component begins.
 pub(crate) const HEADER_BYTES: usize = 8;
 
@@ -28,6 +29,21 @@ pub(crate) fn find<'a>(component: &'a [u8], name: &str) -> Result<Option<Section
         }
     }
     Ok(found)
+}
+
+/// The names of the exports.
+pub(crate) fn exports(component: &[u8]) -> Result<Vec<&str>, BinaryReaderError> {
+    let mut sections = BinaryReader::new(component, 0);
+    sections.read_bytes(HEADER_BYTES)?;
+    let mut names = Vec::new();
+    while !sections.eof() {
+        if let (EXPORT_SECTION_ID, content) = (sections.read_u8()?, sections.read_reader()?) {
+            for export in ComponentExportSectionReader::new(content)? {
+                names.push(export?.name.name);
+            }
+        }
+    }
+    Ok(names)
 }
 
 pub(crate) fn append(component: &mut Vec<u8>, name: &str, content: &[u8]) {

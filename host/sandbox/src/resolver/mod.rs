@@ -173,6 +173,7 @@ impl Resolver {
             info.map_err(|error| engine.call_error(Deadline::LOADING, &instance.store, &error).at_load(source))?;
         check_info(source, &info.name, &info.version)?;
         loader.check_parameters(&info.name, &loaded, &resolver.component, limits.by_value.base_bytes)?;
+        resolver.activity.keep_remarks();
         resolver.name = info.name;
         resolver.version = loaded.version(info.version);
         if let Some(settle) = &instance.settle {

@@ -5,6 +5,7 @@ use crate::counters::CallCounters;
 use cpu_time::ThreadTime;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -48,6 +49,8 @@ pub(crate) struct Activity {
     failures: AtomicU64,
     cpu_ns: AtomicU64,
     lines: Mutex<Lines>,
+    /// What the plugin has printed while it checked its parameters.
+    remarks: OnceLock<Vec<String>>,
 }
 
 impl Activity {
@@ -116,6 +119,15 @@ impl Activity {
         lines.sort_by_key(|line| line.at_us);
         let clean = |line: LogLine| LogLine { text: shorten(line.text), ..line };
         PluginLog { lines: lines.into_iter().map(clean).collect(), dropped }
+    }
+
+    /// Takes the prints so far as remarks about the parameters. The plugin has seen no value yet.
+    pub(crate) fn keep_remarks(&self) {
+        self.remarks.get_or_init(|| self.log().lines.into_iter().map(|line| line.text).collect());
+    }
+
+    pub(crate) fn remarks(&self) -> Vec<String> {
+        self.remarks.get().cloned().unwrap_or_default()
     }
 
     pub(crate) fn clear_log(&self) {

@@ -49,6 +49,16 @@ pub(crate) mod trimmable {
     pub(crate) use exports::my_key_store::trimming::trimming;
 }
 
+/// Bindings for the optional export with which a data type takes puts.
+pub(crate) mod replaceable {
+    wasmtime::component::bindgen!({
+        path: "../../proto/plugin/documents.wit",
+        world: "my-key-store:documents/replaceable@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::documents::documents;
+}
+
 /// Bindings for storage adapter plugins. An adapter that does not transform values implements only a part of the WIT
 /// world `value-adapter`.
 pub(crate) mod storage_adapter {

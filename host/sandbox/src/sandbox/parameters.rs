@@ -18,6 +18,12 @@ impl Sandbox {
         self.loader.parameters(&hash.0.into())
     }
 
+    /// What an installed plugin has printed while it checked its parameters.
+    #[must_use]
+    pub fn remarks(&self, hash: ResolverHash) -> Vec<String> {
+        self.activity(hash).map(|activity| activity.remarks()).unwrap_or_default()
+    }
+
     /// Whether a component imports parameters, which nodes of earlier releases don't offer.
     ///
     /// # Errors

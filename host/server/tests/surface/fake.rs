@@ -367,8 +367,8 @@ impl FakeEventLoop {
                 })
             }
             Operation::List(listing) => Ok(self.page(listing)),
-            Operation::View { query, .. } if query.is_empty() => Ok(Answer::Viewed { answer: None }),
-            Operation::View { query, .. } => Ok(Answer::Viewed { answer: Some(query.clone()) }),
+            Operation::View { query, .. } if query.is_empty() => Ok(Answer::Viewed { answer: None, revision: None }),
+            Operation::View { query, .. } => Ok(Answer::Viewed { answer: Some(query.clone()), revision: None }),
             Operation::Batch { items } => {
                 let replies = items.iter().map(|item| self.write(&item.key, item.value.as_ref())).collect();
                 Ok(Answer::Batch { replies })

@@ -7,7 +7,7 @@ use super::archive::{archives, close, start_unpacked, unpacked};
 use super::backups::PLAIN;
 use super::make::start;
 use super::{CASES, Case, PLAIN_FJALL, stored_record};
-use crate::security::{fails, installs, succeeds};
+use crate::security::{fails, installs, succeeds, until_prints};
 use mks_logic::model::record::Record;
 use mks_tests_cluster::{Cluster, mks_json};
 use serde_json::{Value, json};
@@ -84,6 +84,28 @@ impl Documents {
         assert_eq!(read("view order /total -k orders"), "19.90");
         run(KEYSPACES);
     }
+
+    /// Asserts that the node `id` refuses what an older node would skip: a validator, a condition, or a search of arrays.
+    pub(super) fn assert_waits_for_the_upgrade(&self, cluster: &Cluster, id: u64) {
+        for command in [
+            "mks keyspace alter orders --validator json-schema --param schema=false",
+            "write apply order 1 --if-absent -k orders",
+            "write put order 1 -k orders",
+            "mks list --where '/items/*=1' -k orders",
+        ] {
+            fails(cluster, &self.through(cluster, id, command), "mks: ");
+        }
+    }
+}
+
+/// Asserts that the release's keyspace `orders` gets puts, gets, touches and a validator, without a command for that.
+pub(super) async fn assert_documents_are_values(cluster: &Cluster) {
+    let mks = |command: &str| format!("mks {command} -k orders --deadline 30s");
+    until_prints(cluster, &mks("get order"), r#""total":19.90"#).await;
+    installs(cluster, r#"mks keyspace alter orders --validator json-schema --param 'schema={"required": ["total"]}'"#);
+    fails(cluster, &mks(r#"apply order '{"total": null}'"#), "VALUE_REFUSED");
+    succeeds(cluster, &[mks(r#"put new '{"total": 1.0}'"#), mks("touch new --ttl 1h")].join(";"));
+    assert_eq!(succeeds(cluster, &mks("view new /total")), "1.0");
 }
 
 /// Waits until the node `id` has compiled the installed plugins, which it does in the background after a start.
@@ -115,6 +137,8 @@ async fn documents_parameters_and_validators_of_a_release_keep_working() {
         start_unpacked(&mut cluster, &[]);
         wait_compiled(&cluster, 1).await;
         Documents { is_regional: false, rounds: 1 }.assert_served(&cluster, 1);
+
+        assert_documents_are_values(&cluster).await;
 
         succeeds(&cluster, &format!("mks restore first {PLAIN} --keyspace invoices --as restored"));
         assert_eq!(succeeds(&cluster, "mks get 1 -k restored --deadline 30s"), r#"{"total": 1}"#);

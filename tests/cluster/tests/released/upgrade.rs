@@ -3,7 +3,7 @@
 //! `./dev test-upgrade` runs these tests, with the binary of the release in `MKS_OLD_BIN`.
 
 use super::answers::Answer;
-use super::documents::{Documents, wait_compiled};
+use super::documents::{Documents, assert_documents_are_values, wait_compiled};
 use super::increments::Increments;
 use super::make::{
     ASKED, ASKED_FROM_LEVEL_5, FIRST, FROM_LEVEL_5, LAST, agreed, commands, perform, wait_same_epoch, without_plugin,
@@ -395,7 +395,11 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
         wait_compiled(&cluster, id).await;
         regions::assert_regions(&cluster);
         IDS.into_iter().for_each(|id| documents.assert_served(&cluster, id));
+        if stage == 0 {
+            IDS.into_iter().for_each(|id| documents.assert_waits_for_the_upgrade(&cluster, id));
+        }
     }
+    assert_documents_are_values(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -145,6 +145,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<node::future::ClockBound>::default(),
         Box::<durability::handover::Handover>::default(),
         Box::<consistency::linearizable::ids::Ids>::default(),
+        Box::<consistency::linearizable::documents::ValidDocuments>::default(),
         Box::<consistency::joins::Joins>::default(),
         Box::<consistency::data_types::later_content::LaterContent>::default(),
         Box::<node::leftovers::Leftovers>::default(),

@@ -18,6 +18,8 @@ pub const COUNTER_PLUGIN: ResolverHash = ResolverHash([3; 32]);
 pub const SET_PLUGIN: ResolverHash = ResolverHash([4; 32]);
 /// The query that [`id`] answers.
 pub const ID_QUERY: Bytes = Bytes::from_static(b"id");
+/// Begins the operation that replaces all increments of a linearizable counter by one.
+pub const REPLACE: &[u8] = b"=";
 
 /// A CRDT actor: a node id and that node's incarnation (start number).
 type Actor = (u64, u64);
@@ -42,7 +44,9 @@ pub fn apply(plugin: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8])
     let actor = (dot.node.0, dot.incarnation.0);
     let state = if plugin == COUNTER_PLUGIN {
         let mut counter = Counter::join(states)?;
-        counter.0.entry(actor).or_default().push(number(operation)?);
+        let replacement = operation.strip_prefix(REPLACE).filter(|value| value.len() == 8);
+        counter.0.retain(|_, _| replacement.is_none());
+        counter.0.entry(actor).or_default().push(number(replacement.unwrap_or(operation))?);
         counter.bytes()
     } else {
         let mut set = Set::join(states)?;

@@ -1,4 +1,4 @@
-//! Mocks of two validators and of a filter. Each decides by the numbers in a value, so the values of every workload
+//! Mocks of three validators and of a filter. Each decides by the numbers in a value, so the values of every workload
 //! meet their rules.
 
 use super::plugins::MockPlugins;
@@ -9,6 +9,8 @@ use mks_logic::port::{Finding, InspectError, InspectedRow, Inspectors, ResolverH
 
 /// The first validator refuses the multiples of 4, and the second one those of 5.
 pub(crate) const VALIDATORS: [ResolverHash; 2] = [ResolverHash([0x14; 32]), ResolverHash([0x15; 32])];
+/// The validator of documents. It judges a whole list, so no single operation tells whether it passes.
+pub(crate) const SCHEMA_PLUGIN: ResolverHash = ResolverHash([0x16; 32]);
 /// The filter, which is built into every node. Its argument is the divisor of [`filtered`], in one byte.
 pub(crate) const FILTER_PLUGIN: ResolverHash = ResolverHash([0x20; 32]);
 /// The filter sets this bit in the numbers that it replaces. No client writes such a number.
@@ -16,6 +18,11 @@ pub(crate) const REPLACED: u64 = 1 << 63;
 
 fn accepts(validator: ResolverHash, number: u64) -> bool {
     !number.is_multiple_of(if validator == VALIDATORS[0] { 4 } else { 5 })
+}
+
+/// Whether [`SCHEMA_PLUGIN`] accepts a document with these numbers.
+pub(crate) fn is_valid_document(numbers: impl Iterator<Item = u64>) -> bool {
+    numbers.sum::<u64>() % 4 != 0
 }
 
 /// Whether no validator refuses `number`.
@@ -52,6 +59,9 @@ pub(crate) fn filter(divisor: u8, value: &[u8]) -> Finding {
 }
 
 fn validate(validator: ResolverHash, value: &[u8]) -> Finding {
+    if validator == SCHEMA_PLUGIN {
+        return if is_valid_document(numbers(value)) { Finding::Keep } else { Finding::Reject("wrong sum".into()) };
+    }
     let invalid = numbers(value).find(|number| !accepts(validator, *number));
     invalid.map_or(Finding::Keep, |number| Finding::Reject(format!("{number} is invalid")))
 }
@@ -66,7 +76,9 @@ impl Inspectors for MockPlugins {
         let values = rows.iter().map(|row| &row.value);
         match argument {
             _ if matches!(self, Self::Trap | Self::Budget) => Err(InspectError::Failed("injected fault".into())),
-            [] if VALIDATORS.contains(&inspector) => Ok(values.map(|value| validate(inspector, value)).collect()),
+            [] if VALIDATORS.contains(&inspector) || inspector == SCHEMA_PLUGIN => {
+                Ok(values.map(|value| validate(inspector, value)).collect())
+            }
             [divisor] if inspector == FILTER_PLUGIN => Ok(values.map(|value| filter(*divisor, value)).collect()),
             _ => Err(InspectError::Refused("the argument does not fit the inspector".into())),
         }

@@ -4,7 +4,7 @@
 pub use crate::plan::PARTITION_BITS;
 
 use super::data_types::{COUNTER_PLUGIN, SET_PLUGIN};
-use super::inspectors::VALIDATORS;
+use super::inspectors::{SCHEMA_PLUGIN, VALIDATORS};
 use super::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_PLUGIN, other_version};
 use super::rules::MockRule;
 use crate::fault::Fault;
@@ -121,8 +121,8 @@ pub(crate) fn install_validator(state: &State, plugin: ResolverHash) -> Vec<Entr
 
 /// Creates a keyspace of the workload. In half of the runs with validators, it has one from its start.
 fn create(state: &mut State, plan: &Plan, keyspace: Keyspace) {
-    let validator = VALIDATORS[0];
-    let has_validator = plan.faults.has(Fault::Validator) && plan.seed.is_multiple_of(2);
+    let validator = if plan.has_documents() { SCHEMA_PLUGIN } else { VALIDATORS[0] };
+    let has_validator = plan.has_documents() || plan.faults.has(Fault::Validator) && plan.seed.is_multiple_of(2);
     let entries = if has_validator && state.level >= INSPECTOR_LEVEL {
         [install_validator(state, validator), vec![Entry::CreateValidated { keyspace, validator }]].concat()
     } else {
@@ -266,7 +266,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         resolver_hash,
         mode: plan.paxos.map_or(if causal { KeyspaceMode::Causal } else { plain }, |_| KeyspaceMode::Linearizable),
         quarantined: false,
-        role,
+        role: if plan.has_documents() { Role::DocumentType } else { role },
     };
     let neighbour = plan.neighbour.then(|| Keyspace { name: "neighbour".into(), ..keyspace.clone() });
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {

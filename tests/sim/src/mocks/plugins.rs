@@ -168,6 +168,10 @@ impl DataTypes for MockPlugins {
         if self.is_shadow(data_type)? { Ok(SHADOW_OUTPUT) } else { data_types::join(first_version(data_type), states) }
     }
 
+    fn replacement(&self, data_type: ResolverHash, value: &Bytes) -> Result<Bytes, TypeError> {
+        self.is_shadow(data_type).map(|_| [data_types::REPLACE, value].concat().into())
+    }
+
     fn trims(&self, data_type: ResolverHash) -> bool {
         first_version(data_type) == SET_PLUGIN
     }

@@ -144,6 +144,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("validated-hints", validated_hints, &[Bug::HintValidated]),
     scenario("validated-registers", validated_registers, &[Bug::ConditionUnvalidated]),
     scenario("validated-take-overs", validated_take_overs, &[]),
+    scenario("documents", Plan::documents, &[Bug::OperationUnvalidated, Bug::OperationUnconditional]),
     scenario("filters", filters, &[Bug::FilterBeforeMerge]),
     scenario("filtered-watches", filtered_watches, &[Bug::ExclusionUnreported]),
     scenario("regions", Plan::regional, &[]),

@@ -1,7 +1,7 @@
 //! The plans of runs with validators and filters.
 
-use super::{Plan, part};
-use crate::fault::Fault;
+use super::{PaxosPlan, Plan, part};
+use crate::fault::{Fault, FaultSet};
 use crate::rng::Rng;
 
 const LINEARIZABLE_PERCENT: u64 = 25;
@@ -13,6 +13,30 @@ const LISTS_PERCENT: u64 = 30;
 const TOUCHES_PERCENT: u64 = 50;
 
 impl Plan {
+    /// Derives a run with kills, whose linearizable keyspace has documents and a validator.
+    #[must_use]
+    pub fn documents(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, part::DOCUMENTS);
+        let plan = loop {
+            let plan = Self::linearizable(rng.draw());
+            if plan.is_typed() {
+                break plan;
+            }
+        };
+        Self {
+            seed,
+            scenario: Some("documents"),
+            faults: plan.faults.without(FaultSet::default().with(Fault::Releases)).with(Fault::Kill),
+            paxos: plan.paxos.map(|paxos| PaxosPlan { documents: true, ..paxos }),
+            lists: false,
+            ..plan
+        }
+    }
+
+    pub(crate) fn has_documents(&self) -> bool {
+        self.paxos.is_some_and(|paxos| paxos.documents)
+    }
+
     /// Derives an ordinary or a linearizable run, and adds a filter. A keyspace without a data type also gets
     /// validators.
     #[must_use]

@@ -17,6 +17,8 @@ const COLD_PERCENT: u64 = 50;
 pub struct PaxosPlan {
     /// Whether the keyspace has a data type: a counter that lists its increments.
     pub typed: bool,
+    /// Whether that type also takes puts, gets and conditions, and a validator judges each list.
+    pub documents: bool,
     /// The share of proposals whose connection breaks before they arrive. In a run with bursts, the share of keys for
     /// which that happens to every new value.
     pub lost_percent: u64,
@@ -37,6 +39,7 @@ impl PaxosPlan {
     /// Plain registers, without any further fault.
     pub(crate) const REGISTERS: Self = Self {
         typed: false,
+        documents: false,
         lost_percent: 0,
         repair_percent: 0,
         bursts: false,

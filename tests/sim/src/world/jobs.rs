@@ -31,7 +31,8 @@ impl World {
             Job::Scrub(job) => self.scrub(id, job),
             Job::Move(job) => self.moves_soon(id, job),
             Job::Gc(job) => self.gc_job(id, job),
-            job => {
+            mut job => {
+                self.mutate_commands(&mut job);
                 let mut done = job.run(self.machine(id).ports());
                 self.mutate_bound(id, &mut done);
                 self.end_job(id, done);

@@ -27,6 +27,7 @@ _FIELDS = {
     KV + "DeleteIf": "delete_if",
     KV + "Apply": "apply",
     KV + "ApplyAndView": "apply_and_view",
+    KV + "ApplyIf": "apply_if",
     KV + "View": "view",
     KV + "Range": "range",
 }

@@ -6,6 +6,7 @@ use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::anyhow;
 use clap::Args;
+use mks_builtin::BUILTINS;
 use mks_client::Client;
 use mks_proto::v1::{KeyspaceDefinition, Plugin};
 use mks_sandbox::parameters::Parameters;
@@ -21,7 +22,7 @@ pub(super) struct PluginArgs {
     /// its version can change
     #[arg(long, value_name = "NAME", conflicts_with = "resolver")]
     datatype: Option<String>,
-    /// Plugin that must accept the value of each put: json-schema with --param schema=@FILE, or an installed inspector
+    /// Plugin that must accept each new value: json-schema with --param schema=@FILE, or an installed inspector
     #[arg(long, value_name = "NAME")]
     validator: Option<String>,
     /// Accept any value again
@@ -29,7 +30,7 @@ pub(super) struct PluginArgs {
     no_validator: bool,
     #[command(flatten)]
     parameters: ParameterArgs,
-    /// Parameter of the validator, if the command also names a resolver; may be repeated
+    /// Parameter of the validator, if the command also names a plugin that has parameters; may be repeated
     #[arg(long, value_name = "NAME=VALUE", requires = "validator")]
     validator_param: Vec<String>,
 }
@@ -90,11 +91,12 @@ impl PluginArgs {
     /// The parameters of the resolver or data type, and those of the validator.
     fn parameters(&self) -> Result<(Parameters, Parameters), Failure> {
         let usage = |text: &str| Err(Failure::Usage(format!("{text}. Nothing was changed")));
-        if self.datatype.is_some() && self.validator.is_some() {
-            return usage("a keyspace with a data type takes no puts, so it can't have a validator");
-        }
         let (general, of_validator) = (self.parameters.read()?, read_pairs(&self.validator_param)?);
         match (self.resolver.as_ref().or(self.datatype.as_ref()), &self.validator) {
+            // No built-in data type has parameters.
+            (Some(name), Some(_)) if of_validator.is_empty() && is_builtin_type(name) => {
+                Ok((Parameters::new(), general))
+            }
             (Some(_), _) => Ok((general, of_validator)),
             _ if general.is_empty() => Ok((general, of_validator)),
             (None, Some(_)) if of_validator.is_empty() => Ok((Parameters::new(), general)),
@@ -104,6 +106,24 @@ impl PluginArgs {
             (None, None) => usage("--param needs the plugin that it is for: add --resolver, --datatype or --validator"),
         }
     }
+}
+
+fn is_builtin_type(name: &str) -> bool {
+    BUILTINS.data_types.iter().any(|builtin| builtin.name == name)
+}
+
+/// Returns the name of the validator `base` with these parameters, as `keyspace alter` would give it to `keyspace`.
+/// Installs it if it is new.
+pub(super) async fn bound_validator(
+    client: &Client,
+    keyspace: &str,
+    base: &str,
+    parameters: &Parameters,
+    output: &Output,
+) -> Result<Option<String>, Failure> {
+    let (keyspace, binding) = (keyspace.to_owned(), Binding::KeepOrInstall);
+    let mut binder = Binder { client, keyspace, binding, keeps_parameters: true, output, added: Vec::new() };
+    binder.bound(Some(base), parameters).await
 }
 
 /// Finds or installs the plugins with parameters for one keyspace.

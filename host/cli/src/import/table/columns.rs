@@ -2,7 +2,7 @@
 
 use super::head::COLUMNS_MAX;
 use super::titles::is_title_row;
-use crate::format::export_csv::Encoding;
+use crate::format::export_csv::{Encoding, PARTIAL};
 use crate::import::json::expires_ms;
 use crate::import::options::{NO_SORT_KEY, Options, PutField};
 use crate::import::text::{NOT_TEXT, decode_base64};
@@ -30,6 +30,8 @@ pub(super) struct Columns {
     encoding: Option<usize>,
     /// Set if the values are states of a data type, as `mks export` writes them.
     data_type: Option<usize>,
+    /// Set if `mks export` has written only some fields of the values.
+    pub(super) partial: Option<usize>,
     /// The title row has a space after each separator, so such a space is stripped from the data cells too.
     pub(super) spaced: bool,
     base64: Vec<PutField>,
@@ -69,6 +71,7 @@ impl Columns {
         let has_states = options.is_for_export() && value.is_none() && named("state").is_some() && encoding.is_some();
         let data_type = named("data_type").filter(|_| has_states);
         let value = if data_type.is_some() { named("state") } else { value };
+        let partial = named(PARTIAL).filter(|_| options.is_for_export() && encoding.is_some());
         let is_free = |at: usize| count == 2 && ![sort, expires, encoding].contains(&Some(at));
         let (key, value) = match (key, value) {
             (Some(key), _) if options.whole => (key, None),
@@ -84,7 +87,20 @@ impl Columns {
         ensure!(value.is_some() || names.len() == count, "--whole needs a different title for each column: {shown}");
         let spaced = has_title_row && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
         let base64 = options.base64.clone();
-        Ok(Self { count, has_title_row, titles, key, value, sort, expires, encoding, data_type, spaced, base64 })
+        Ok(Self {
+            count,
+            has_title_row,
+            titles,
+            key,
+            value,
+            sort,
+            expires,
+            encoding,
+            data_type,
+            partial,
+            spaced,
+            base64,
+        })
     }
 
     fn name(&self, at: usize) -> String {
@@ -101,7 +117,7 @@ impl Columns {
 
     /// The columns that are not stored.
     pub(super) fn unused(&self) -> Vec<String> {
-        let used = [Some(self.key), self.value, self.sort, self.expires, self.encoding, self.data_type];
+        let used = [Some(self.key), self.value, self.sort, self.expires, self.encoding, self.data_type, self.partial];
         (0..self.count)
             .filter(|at| self.value.is_some() && !used.contains(&Some(*at)))
             .map(|at| self.name(at))

@@ -3,10 +3,10 @@
 use super::columns::Columns;
 use super::escapes;
 use super::head::{ROW_BYTES_MAX, TableHead};
-use crate::format::export_csv;
+use crate::format::export_csv::{self, Content};
 use crate::import::options::{Format, Options, Quotes};
 use crate::import::text::{Raw, Text};
-use crate::import::{EntryContent, InputEntry};
+use crate::import::{EntryContent, InputEntry, PARTIAL_VALUES};
 use crate::ui::terminal::excerpt;
 use anyhow::{Context as _, anyhow};
 use csv::{ByteRecord, Reader, ReaderBuilder};
@@ -64,7 +64,9 @@ impl Rows {
     /// Detects the layout of the table. Returns `None` if the file has no rows.
     pub(in crate::import) fn new(mut input: Text, is_pipe: bool, options: &Options) -> anyhow::Result<Option<Self>> {
         let TableHead { skipped, text, separator } = TableHead::read(&mut input, is_pipe, options)?;
-        let is_export = [false, true].iter().any(|states| text.starts_with(&export_csv::title(*states, separator)));
+        let is_export = [Content::Values, Content::PartialValues, Content::States("")]
+            .iter()
+            .any(|content| text.starts_with(&export_csv::title(*content, separator)));
         let quotes = options.quotes.or(is_export.then_some(Quotes::Double));
         let mut dialect = ReaderBuilder::new();
         dialect.has_headers(false).flexible(true).delimiter(separator).quoting(quotes != Some(Quotes::None));
@@ -140,7 +142,8 @@ impl Rows {
         let cells = self.cells(row)?;
         self.check_quotes(row)?;
         let items = vec![self.columns.item(&cells)?];
-        Ok(EntryContent { items, data_type: self.columns.data_type(&cells), ..EntryContent::default() })
+        let warnings = Vec::from_iter(self.columns.partial.map(|_| PARTIAL_VALUES));
+        Ok(EntryContent { items, data_type: self.columns.data_type(&cells), warnings, ..EntryContent::default() })
     }
 
     /// The cells of a row, with their escapes resolved.

@@ -1,6 +1,7 @@
 //! Every export can be imported again.
 
 use crate::export::Format;
+use crate::format::export_csv::Content;
 use crate::format::json_lines::LINE_BYTES_MAX;
 use crate::format::states;
 use crate::import::objects::Objects;
@@ -38,8 +39,8 @@ fn item(key: &[u8], sort: &[u8], versions: impl IntoIterator<Item = (Vec<u8>, u6
 }
 
 fn export(format: Format, items: &[Item]) -> Vec<u8> {
-    let body = items.iter().enumerate().flat_map(|(at, item)| format.item(item, None, at == 0).unwrap());
-    [format.header(false), body.collect(), format.footer().to_vec()].concat()
+    let body = items.iter().enumerate().flat_map(|(at, item)| format.item(item, Content::Values, at == 0).unwrap());
+    [format.header(Content::Values), body.collect(), format.footer().to_vec()].concat()
 }
 
 fn puts(entries: impl Iterator<Item = anyhow::Result<InputEntry>>) -> Vec<Put> {
@@ -85,8 +86,8 @@ fn an_export_of_states_names_its_data_type_and_is_read_back() {
     let line = r#"{"data_type":"max@2","expires_ms":9,"key":"k","sort":"s","state_base64":"/wE="}"#;
     assert_eq!(states::json(&state, "max@2"), serde_json::from_str::<serde_json::Value>(line).unwrap());
     let table = "key,sort,state,expires_ms,encoding,data_type\naw==,cw==,/wE=,9,base64,max@2\n";
-    let rows = Format::Csv.item(&state, Some("max@2"), true).unwrap();
-    assert_eq!([Format::Csv.header(true), rows].concat(), table.as_bytes());
+    let rows = Format::Csv.item(&state, Content::States("max@2"), true).unwrap();
+    assert_eq!([Format::Csv.header(Content::States("")), rows].concat(), table.as_bytes());
     for export in [line, table] {
         let mut source = InputFile::recognise(Box::new(Cursor::new(export)), false, &Options::default()).unwrap();
         let entry = source.entries.next().unwrap().unwrap();

@@ -1,12 +1,13 @@
 //! Tries a validator or a filter on sample values, and measures its calls. An inspector has no laws to check.
 
 use crate::ui::failure::Failure;
-use crate::ui::output::{progress, remark};
+use crate::ui::output::{Output, progress, remark};
 use crate::ui::terminal::excerpt;
+use crate::ui::units::counted;
 use anyhow::anyhow;
 use bytes::Bytes;
 use mks_format::items;
-use mks_logic::port::{Finding, InspectError, InspectedRow};
+use mks_logic::port::{Finding, InspectError, InspectedRow, objection};
 use mks_sandbox::Inspector;
 use mks_sandbox::check::CallStat;
 use serde_json::{Map, Value, json};
@@ -82,6 +83,22 @@ impl Findings {
         };
         self.each.iter().enumerate().map(lines).collect()
     }
+}
+
+/// Lists the values that a built-in validator refuses, and fails if there are any.
+pub(super) fn try_validator(validator: &Inspector, values: &[Vec<u8>], output: &Output) -> Result<(), Failure> {
+    let findings = Findings::of(validator, &[], values)?;
+    let refusal = |(at, Tried { shown, finding }): (usize, &Tried)| {
+        let reason = objection(finding.clone().map(|one| vec![one])).unwrap_or_else(|error| Some(error.to_string()));
+        reason.map(|reason| format!("value {}: {shown}\n  {reason}\n", at + 1))
+    };
+    let refusals: Vec<String> = findings.each.iter().enumerate().filter_map(refusal).collect();
+    let json = json!({ "values": values.len(), "refused": refusals.len(), "findings": findings.json() });
+    output.result(&json, |_| match values.len() {
+        0 => "the parameters are valid; add --values PATH to try values".to_owned(),
+        all => format!("{}{} of {} refused", refusals.concat(), refusals.len(), counted(all as u64, "value")),
+    })?;
+    if refusals.is_empty() { Ok(()) } else { Err(Failure::Exited(1)) }
 }
 
 /// Fails if the inspector refuses its argument, or fails without any row.

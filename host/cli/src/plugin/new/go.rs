@@ -17,6 +17,8 @@ const SDK: &[(&str, &str)] = embed!("guest-sdk/go":
     "datatype/datatype.go",
     "datatype/exports_wasip1.go",
     "datatype/random_wasip1.go",
+    "documents/documents.go",
+    "documents/exports_wasip1.go",
     "inspector/exports_wasip1.go",
     "inspector/inspector.go",
     "internal/abi/abi_wasip1.go",

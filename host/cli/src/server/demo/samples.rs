@@ -12,7 +12,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 enum Rule {
     Resolver(&'static str),
-    /// Each node compiles each data type, which delays the start. So the samples have only two.
+    /// Each node compiles each data type, which delays the start. So the samples have only three.
     DataType(&'static str),
     Linearizable(Option<&'static str>),
 }
@@ -63,6 +63,12 @@ pub(super) const SAMPLES: &[Sample] = &[
         description: "sets",
         rule: Some(Rule::DataType("or-set")),
         writes: &[("tea", "add green"), ("tea", "add organic"), ("kettle", "add steel")],
+    },
+    Sample {
+        name: "products",
+        description: "JSON documents, changed by patches",
+        rule: Some(Rule::DataType("json")),
+        writes: &[("tea", r#"{"price": 4.50, "tags": ["green", "gift"]}"#), ("tea", r#"{"stock": 12}"#)],
     },
     Sample {
         name: "accounts",

@@ -103,12 +103,12 @@ fn check_shadow(hash: ResolverHash, plugin: &str, role: Role, keyspace: &Keyspac
     if keyspace.is_linearizable() {
         return Err(format!("keyspace {name:?} is linearizable, and such keyspaces run no shadow plugins"));
     }
-    match (role, keyspace.role) {
+    match (role, keyspace.policy().role) {
         (Role::Inspector, _) => {
             Err(format!("{plugin} is an inspector, and only resolvers and data types can be shadows"))
         }
-        (Role::DataType, Role::DataType) => Ok(()),
-        (Role::DataType, _) => Err(format!(
+        (Role::DataType | Role::DocumentType, Role::DataType) => Ok(()),
+        (Role::DataType | Role::DocumentType, _) => Err(format!(
             "{plugin} is a data type, and keyspace {name:?} has the resolver {resolver}; it can shadow a data type only"
         )),
         (_, Role::DataType) => Err(format!(

@@ -1,7 +1,7 @@
-//! Which inspector validates the puts of which keyspace.
+//! Which inspector validates the values of which keyspace.
 
 use super::Plugin;
-use crate::cluster::{Applied, Feature, INSPECTOR_LEVEL, Keyspace, Refusal, State};
+use crate::cluster::{Applied, DOCUMENTS_LEVEL, INSPECTOR_LEVEL, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::port::{InspectError, ResolverHash, Role};
 use alloc::format;
@@ -70,15 +70,13 @@ impl State {
     /// Checks that a keyspace may get `validator`.
     ///
     /// # Errors
-    /// If the plugin is no usable inspector, or the keyspace takes no puts.
+    /// If the plugin is no usable inspector, or some members would ignore it.
     pub fn check_validator(&self, keyspace: &Keyspace, validator: ResolverHash) -> Result<(), Refusal> {
         let plugin = self.plugins.get(&validator).ok_or_else(|| Refusal::PluginUnknown(format!("{validator:?}")))?;
-        let problem = if self.level < INSPECTOR_LEVEL {
+        let problem = if self.level < if keyspace.typed() { DOCUMENTS_LEVEL } else { INSPECTOR_LEVEL } {
             "some members run an earlier release, which would ignore a validator. Upgrade all members first".into()
         } else if plugin.role != Role::Inspector {
             format!("{} is a {}, but a validator must be an inspector", plugin.full_name(), plugin.role.name())
-        } else if let Err(problem) = keyspace.require(Feature::Validator) {
-            problem
         } else {
             return self.check_usable(plugin);
         };

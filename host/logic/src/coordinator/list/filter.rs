@@ -17,11 +17,7 @@ impl Found {
     pub fn rows(&self) -> impl Iterator<Item = InspectedRow> {
         let Listed { key, versions, .. } = &self.listed;
         let siblings = versions.iter().filter(|_| self.view.is_none()).filter_map(|version| version.value.clone());
-        self.view.clone().into_iter().chain(siblings).map(|value| InspectedRow {
-            partition_key: key.partition_key.clone(),
-            sort_key: key.sort_key.clone(),
-            value,
-        })
+        self.view.clone().into_iter().chain(siblings).map(|value| InspectedRow::of(key, value))
     }
 }
 

@@ -6,6 +6,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::message::Refused;
 use crate::replica::SIBLINGS_MAX;
 use alloc::string::ToString;
+use alloc::vec::Vec;
 
 impl WriteOp {
     pub(super) fn answer(&self) -> Answer {
@@ -17,7 +18,10 @@ impl WriteOp {
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
         // A retry has found that the value was deleted after the operation.
         if self.has_question && self.version.is_tombstone() {
-            return Answer::Viewed { answer: None };
+            return Answer::Viewed { answer: None, revision: None };
+        }
+        if self.is_typed_touch && self.version.is_tombstone() {
+            return Answer::Found { versions: Vec::new(), context: None, latest: self.version.written };
         }
         if self.is_operation {
             return Answer::Applied {

@@ -6,14 +6,15 @@ use proptest::prelude::*;
 pub(crate) fn version() -> impl Strategy<Value = Version> {
     let dot = (any::<u64>(), any::<u64>(), any::<u64>());
     let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
-    let lineage = (any::<u64>(), any::<u64>(), any::<bool>(), prop::option::of(any::<u64>()));
+    let lineage = (any::<u64>(), any::<u64>(), any::<bool>(), prop::array::uniform2(prop::option::of(any::<u64>())));
     let lineage = prop::option::weighted(
         0.2,
-        lineage.prop_map(|(born, cutoff, trims, expired_by)| Lineage {
+        lineage.prop_map(|(born, cutoff, trims, [expired_by, changed])| Lineage {
             born: Hlc(born),
             cutoff: Hlc(cutoff),
             trims,
             expired_by: Hlc(expired_by.unwrap_or(0)),
+            changed: Hlc(changed.unwrap_or(0)),
         }),
     );
     let fields = (dot, any::<u64>(), any::<u64>(), any::<u64>(), value, lineage);
@@ -244,6 +245,20 @@ fn format_7_stays_compatible() {
     record.versions[1].lineage.trims = true;
     assert_eq!(record.encode(), V7);
     assert_eq!(Record::decode(&Bytes::from_static(V7)), Ok(record));
+}
+
+/// The record of [`V3`] after a touch.
+const V7_TOUCHED: &[u8] = include_bytes!("../../../fixtures/record_v7_touched.bin");
+
+#[test]
+fn a_touched_state_stays_compatible() {
+    let mut record = Record::decode(&Bytes::from_static(V3)).unwrap();
+    record.versions[0].lineage.changed = Hlc(0x0192_5D3A_7D00_0000);
+    if V7_TOUCHED.is_empty() {
+        std::fs::write("fixtures/record_v7_touched.bin", record.encode()).unwrap();
+    }
+    assert_eq!(record.encode(), V7_TOUCHED);
+    assert_eq!(Record::decode(&Bytes::from_static(V7_TOUCHED)), Ok(record));
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Duty, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
+use crate::cluster::{
+    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, Duty, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL,
+};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::node::Node;
@@ -42,10 +44,8 @@ impl Node {
         if let Some(key) = request.operation.key() {
             self.check_ordering(request, key, condition)?;
         }
-        let takes_condition =
-            matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. } | Operation::Touch { .. });
-        if condition.is_some() && !takes_condition {
-            return Err(OpError::Invalid("only a put, a delete or a touch takes a condition; nothing was done".into()));
+        if condition.is_some() {
+            self.check_takes_condition(&request.operation)?;
         }
         self.check_question(request)?;
         self.check_kept_ttl(request)?;
@@ -73,6 +73,16 @@ impl Node {
         }
     }
 
+    fn check_takes_condition(&self, operation: &Operation) -> Result<(), OpError> {
+        match operation {
+            Operation::Put { .. } | Operation::Delete { .. } | Operation::Touch { .. } => Ok(()),
+            Operation::Apply { .. } => self.check_level(DOCUMENTS_LEVEL),
+            _ => Err(OpError::Invalid(
+                "only a put, a delete, a touch or an operation takes a condition; nothing was done".into(),
+            )),
+        }
+    }
+
     /// Checks that the node may start `more` operations. An idle node may start any number, because a large batch could
     /// otherwise never run.
     ///
@@ -84,7 +94,7 @@ impl Node {
         if is_full { Err(OpError::Busy { operations: running as u64 }) } else { Ok(()) }
     }
 
-    /// The number of a batch's items that delete a CRDT. Each of them runs a quorum read as a second operation.
+    /// The number of a batch's items that write a CRDT. Each of them runs a quorum read as a second operation.
     fn reads_of_items(&self, operation: &Operation) -> usize {
         let Operation::Batch { items } = operation else { return 0 };
         items.iter().filter(|item| self.is_crdt(&item.key)).count()
@@ -131,7 +141,7 @@ impl Node {
             return Err(OpError::Invalid("only a range, a scan or a watch takes a filter; nothing was done".into()));
         }
         too_large("the argument of the filter", filter.argument.len(), ARGUMENT_BYTES_MAX)?;
-        self.check_level(INSPECTOR_LEVEL)?;
+        self.check_level(if filter.shows_refused { DOCUMENTS_LEVEL } else { INSPECTOR_LEVEL })?;
         self.view.state.check_inspector(filter.plugin).map_err(|error| OpError::Inspector { error })
     }
 
@@ -157,7 +167,10 @@ impl Node {
         if request.condition == Some(Condition::Absent) {
             return invalid("an absent key can't be touched", "leave out the condition `absent`");
         }
-        if request.sloppy { Err(not_sloppy("a touch")) } else { self.check_level(TOUCH_LEVEL) }
+        if request.sloppy {
+            return Err(not_sloppy("a touch"));
+        }
+        self.check_level(if self.is_crdt(key) { DOCUMENTS_LEVEL } else { TOUCH_LEVEL })
     }
 
     /// Checks that the cluster has reached a feature level, because the request stores data in a newer format.

@@ -111,6 +111,12 @@ impl Node {
         let client = (waiter, deadline);
         let request = &request;
         match &request.operation {
+            Operation::Put { key, value } if self.is_crdt(key) => {
+                self.start_apply(step, client, request, key, ApplyAction::Put(value.clone()))
+            }
+            Operation::Touch { key } if self.is_crdt(key) => {
+                self.start_apply(step, client, request, key, ApplyAction::Touch)
+            }
             Operation::Put { key, value } if request.keeps_ttl => {
                 self.start_lifetime_write(step, client, request, key, Some(value))
             }
@@ -129,7 +135,7 @@ impl Node {
                 self.start_apply(step, client, request, key, action(state.clone()))
             }
             Operation::View { key, query } => {
-                self.start_view_of(step, client, request.clone(), key.clone(), query.clone())
+                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::View(query.clone()))
             }
             Operation::Batch { items } => {
                 self.start_batch(step, client, request, items, Verdicts::new());
@@ -173,6 +179,9 @@ impl Node {
 
     fn start_get(&mut self, step: &mut Step<'_>, client: Client, request: &Request, key: &Key) -> Result<(), OpError> {
         let role = self.view.keyspace(key.keyspace)?.policy().role;
+        if role == Role::DataType {
+            return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Get);
+        }
         // A restore compares the siblings with those of its backup, which a merge would hide.
         let wants_siblings = role == Role::ReadMerger && request.origin.restores();
         if role.sees_values() && !wants_siblings {

@@ -10,6 +10,7 @@
 mod attempts;
 mod queue;
 
+use super::plugin::PluginCall;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
@@ -74,10 +75,16 @@ impl Node {
             self.identify_write(step, &mut request);
         }
         let is_owner = self.view.state.owners_of(partition, keyspace).read.contains(&self.view.me);
-        if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.proposer.is_running(&key) {
+        let is_stored_read = matches!(request.operation, Operation::Get { .. }) && !self.needs_document(client.0, &key);
+        if is_stored_read && is_owner && !self.proposer.is_running(&key) {
             return self.start_peek(step, client, request, key);
         }
         self.route_linearizable(step, client, request, key, BTreeSet::new())
+    }
+
+    /// Whether a get must return the value of a data type. The read within that get returns the stored state.
+    fn needs_document(&self, waiter: Waiter, key: &Key) -> bool {
+        !matches!(waiter, Waiter::Plugin(_)) && self.view.keyspace(key.keyspace).is_ok_and(Keyspace::typed)
     }
 
     /// Forwards a request to the first fit owner of `key` that is not in `tried`, or coordinates it here.
@@ -101,14 +108,14 @@ impl Node {
             if away > owners.len().saturating_sub(majority.into()) && !self.waits_for_quorum(waiter) {
                 return Err(self.unknown_outcome(&request));
             }
-            return match &request.operation {
-                Operation::View { query, .. } => {
-                    // A query takes one operation while it is forwarded, and two once this node has taken it over.
-                    self.check_capacity(1)?;
-                    self.start_view_of(step, client, request.clone(), key, query.clone())
-                }
-                _ => self.join_round(step, client, request, key),
+            let call = match &request.operation {
+                Operation::View { query, .. } => PluginCall::View(query.clone()),
+                Operation::Get { .. } if self.needs_document(waiter, &key) => PluginCall::Get,
+                _ => return self.join_round(step, client, request, key),
             };
+            // A query takes one operation while it is forwarded, and two once this node has taken it over.
+            self.check_capacity(1)?;
+            return self.start_plugin_op(step, client, request, key, call);
         };
         let wait_us =
             self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);

@@ -12,7 +12,7 @@ use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
-use crate::model::version::{Version, value_digest};
+use crate::model::version::Version;
 use crate::node::placement::Readers;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
@@ -242,7 +242,7 @@ impl Node {
                 match outputs.next() {
                     Some(PluginOutput::View(Ok(value))) => *view = Some(value),
                     Some(PluginOutput::View(Err(error))) if !matches!(error, TypeError::NoSpace(_)) => {
-                        return self.finish(step, tag, Err(OpError::Type { error }));
+                        return self.finish(step, tag, Err(error.into()));
                     }
                     _ => return self.reject_busy(step, tag),
                 }
@@ -251,9 +251,11 @@ impl Node {
                 continue;
             }
             match (outputs.next().map(|output| output.of_last_call(&mut listed.versions)), policy.role) {
-                (Some(PluginOutput::View(Ok(answer))), _) => listed.versions = view_version(&listed.versions, answer),
+                (Some(PluginOutput::View(Ok(answer))), _) => {
+                    listed.versions = Vec::from_iter(lineage::showing(&listed.versions, answer))
+                }
                 (Some(PluginOutput::View(Err(error))), _) if !matches!(error, TypeError::NoSpace(_)) => {
-                    return self.finish(step, tag, Err(OpError::Type { error }));
+                    return self.finish(step, tag, Err(error.into()));
                 }
                 // This node has no memory to run the plugin now. The same request may succeed a moment later.
                 (Some(PluginOutput::View(Err(_))), _)
@@ -325,13 +327,4 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
     }
     let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;
     (merges && versions.len() > 1).then(|| PluginInput::merge(policy, key, versions))
-}
-
-/// Builds the version that returns the result of a CRDT query to the client. Its value is `answer`, and its timestamp
-/// is the highest among `states`.
-fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
-    let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
-    let digest = value_digest(Some(&answer));
-    let expires_ms = lineage::expires_ms(states.iter());
-    latest.map(|latest| Version { value: Some(answer), digest, expires_ms, ..latest }).into_iter().collect()
 }

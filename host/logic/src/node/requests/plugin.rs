@@ -57,6 +57,8 @@ pub(crate) enum PluginCall {
     Merge,
     /// A request to run a client's read-only query on a CRDT. Holds the query.
     View(Bytes),
+    /// The data type returns the whole value for a get.
+    Get,
     /// A request to apply a CRDT operation. For a retry, the `DedupResult` says whether a replica has already applied
     /// it.
     Apply(ApplyAction, Option<DedupResult>),
@@ -69,7 +71,8 @@ pub(crate) enum PluginCall {
 /// The running plugin call that a client's read waits for.
 #[derive(Debug)]
 enum PendingCall {
-    View,
+    /// The data type answers a query about these living states.
+    View(Rivals),
     /// The resolver plugin is merging these siblings.
     Merge(Rivals),
 }
@@ -113,7 +116,7 @@ impl Node {
         let keyspace = self.view.keyspace(key.keyspace)?;
         check_quarantine(keyspace)?;
         let (quorum, timestamp_min) = match call {
-            PluginCall::Merge | PluginCall::View(_) => (QuorumOptions::of(&request), Hlc::ZERO),
+            PluginCall::Merge | PluginCall::View(_) | PluginCall::Get => (QuorumOptions::of(&request), Hlc::ZERO),
             PluginCall::Apply(..) | PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
         };
         let is_linearizable = self.linearizable_key(&request).is_some();
@@ -140,18 +143,6 @@ impl Node {
         Ok(())
     }
 
-    /// Starts a client's query on the value of a data type.
-    pub(crate) fn start_view_of(
-        &mut self,
-        step: &mut Step<'_>,
-        client: Client,
-        request: Request,
-        key: Key,
-        query: Bytes,
-    ) -> Result<(), OpError> {
-        self.start_plugin_op(step, client, request, key, PluginCall::View(query))
-    }
-
     /// Handles the result of a quorum read: passes the versions to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
@@ -164,7 +155,12 @@ impl Node {
                 Err(error) => return self.finish(step, tag, Err(error)),
             };
         match &op.call {
-            PluginCall::View(text) => self.start_view(step, tag, &versions, text.clone()),
+            PluginCall::View(text) => self.start_view(step, tag, &versions, latest, text.clone()),
+            PluginCall::Get => self.start_view(step, tag, &versions, latest, Bytes::new()),
+            // A touch of an absent key stores nothing.
+            PluginCall::Apply(ApplyAction::Touch, None) if versions.iter().all(Version::is_tombstone) => {
+                self.finish(step, tag, Ok(Answer::Found { versions: Vec::new(), context: None, latest }));
+            }
             PluginCall::Merge => self.start_merge(step, tag, Rivals { versions, context, latest }),
             PluginCall::Touch => self.touch(step, tag, versions, latest),
             PluginCall::KeepTtl(value) => self.put_keeping_ttl(step, tag, &versions, value.clone()),
@@ -226,15 +222,29 @@ impl Node {
     }
 
     /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
-    fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], text: Bytes) {
-        let states = States::of(&lineage::living_states(versions, self.view.time_passed(step.now).unix_ms()));
+    fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], latest: Hlc, text: Bytes) {
+        let living = lineage::living_states(versions, self.view.time_passed(step.now).unix_ms());
+        let states = States::of(&living);
+        let read = Rivals { versions: living, context: None, latest };
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
-            return self.finish(step, tag, Ok(Answer::Viewed { answer: None }));
+            return self.finish_view(step, tag, read, None);
         };
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);
         }
-        self.call_plugin(step, tag, policy.resolver, PluginInput::View { states, text }, PendingCall::View);
+        self.call_plugin(step, tag, policy.resolver, PluginInput::View { states, text }, PendingCall::View(read));
+    }
+
+    /// Replies to a query or a get with the data type's `answer` about the states that were `read`.
+    fn finish_view(&mut self, step: &mut Step<'_>, tag: Tag, read: Rivals, answer: Option<Bytes>) {
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
+        let answer = if matches!(op.call, PluginCall::Get) {
+            let versions = Vec::from_iter(answer.and_then(|value| lineage::showing(&read.versions, value)));
+            Answer::Found { versions, context: None, latest: read.latest }
+        } else {
+            Answer::Viewed { answer, revision: read.versions.first().and_then(Version::revision) }
+        };
+        self.finish(step, tag, Ok(answer));
     }
 
     /// Calls the resolver to merge siblings. Replies at once if there is nothing to merge or no active resolver.
@@ -308,22 +318,21 @@ impl Node {
             Some(PendingCall::Merge(rivals)) => output.of_last_call(&mut rivals.versions),
             _ => output,
         };
-        let reply = match (op.pending.take(), output) {
+        match (op.pending.take(), output) {
             // This node has no memory to run the plugin now. The same request may succeed a moment later.
-            (Some(PendingCall::View), PluginOutput::View(Err(TypeError::NoSpace(_)))) => {
-                return self.reject_busy(step, tag);
-            }
+            (Some(PendingCall::View(_)), PluginOutput::View(Err(TypeError::NoSpace(_)))) => self.reject_busy(step, tag),
             (Some(PendingCall::Merge(_)), PluginOutput::Merge(Err(ResolveError::NoSpace(_)))) if by_owners => {
-                return self.reject_busy(step, tag);
+                self.reject_busy(step, tag);
             }
-            (Some(PendingCall::View), PluginOutput::View(Ok(answer))) => Ok(Answer::Viewed { answer: Some(answer) }),
-            (Some(PendingCall::View), PluginOutput::View(Err(error))) => Err(OpError::Type { error }),
+            (Some(PendingCall::View(read)), PluginOutput::View(Ok(answer))) => {
+                self.finish_view(step, tag, read, Some(answer))
+            }
+            (Some(PendingCall::View(_)), PluginOutput::View(Err(error))) => self.finish(step, tag, Err(error.into())),
             (Some(PendingCall::Merge(rivals)), PluginOutput::Merge(merged)) => {
-                return self.finish_merge(step, tag, rivals, merged);
+                self.finish_merge(step, tag, rivals, merged)
             }
-            _ => return,
-        };
-        self.finish(step, tag, reply);
+            _ => {}
+        }
     }
 
     /// Handles a plugin call that missed the deadline. That is no failure of the plugin: the call may not have started.

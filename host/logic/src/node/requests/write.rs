@@ -24,7 +24,7 @@ use crate::node::shared::context::context;
 use crate::node::shared::jobs::JobFor;
 use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::Policy;
+use crate::port::{Policy, ResolverHash};
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
@@ -101,6 +101,12 @@ pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime
     })
 }
 
+/// Whether an existing value keeps its expiry. An operation without a lifetime does that, and a put only on request.
+pub(super) fn keeps_expiry(request: &Request, keyspace: &Keyspace) -> bool {
+    let has_lifetime = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
+    request.keeps_ttl || !has_lifetime && matches!(request.operation, Operation::Apply { .. })
+}
+
 /// What an owner must store for `op`.
 fn owner_write(op: &WriteOp, fresh: bool) -> OwnerWrite {
     let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, op.durability);
@@ -148,6 +154,13 @@ impl Node {
         }
     }
 
+    /// The validator that must accept the value of a data type after `request`.
+    pub(super) fn validator_of_value(&self, request: &Request, key: &Key) -> Result<Option<ResolverHash>, OpError> {
+        let validator = self.view.state.validators.get(&key.keyspace).filter(|_| !request.origin.restores());
+        let usable = |validator: &ResolverHash| self.view.state.check_inspector(*validator).map(|()| *validator);
+        validator.map(usable).transpose().map_err(|error| OpError::Inspector { error })
+    }
+
     /// What tells the receipt of a put or a delete from those of others with its request id. `None` if it leaves none.
     fn put_receipt_input(&self, request: &Request, value: Option<&Bytes>) -> Option<[u8; 8]> {
         let has_receipt = self.has_receipts(request) && request.restored_dot().is_none();
@@ -175,6 +188,8 @@ impl Node {
         }
         let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
         let known = dedup.as_ref().and_then(|dedup| dedup.known.as_ref());
+        let is_new_value = matches!(&update, Update::Apply(action, _) if action.payload().is_some()) && known.is_none();
+        let validator = if is_new_value { self.validator_of_value(request, key)? } else { None };
         let PreparedWrite { value, expires_ms, superseded, apply, receipt, began, write_hash } =
             self.prepare_write(now, request, keyspace, key, update, known);
         // The write follows what its session has seen. An operation also follows the states that it builds on.
@@ -195,11 +210,12 @@ impl Node {
         }
         op.sloppy = request.sloppy;
         op.options = QuorumOptions::of(request);
-        op.apply = apply.map(|apply| Apply { until: Some(deadline), ..apply });
+        op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
         op.receipt = receipt.map(|id| (id, dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim)));
         op.began = began;
         op.is_operation = matches!(request.operation, Operation::Apply { .. });
         op.has_question = request.question.is_some();
+        op.is_typed_touch = policy.typed() && matches!(request.operation, Operation::Touch { .. });
         if let Some(stored) = known.filter(|_| !policy.typed()).and_then(|(_, record)| record.versions().first()) {
             self.continue_stored(step.now, &mut op, stored)?;
         }
@@ -283,7 +299,7 @@ impl Node {
             question: request.question.clone(),
             connection: request.connection,
             wall_ms: now.unix_ms(),
-            keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
+            keeps_expiry: keeps_expiry(request, keyspace),
             level: self.view.state.level,
             closed_at: restore.map(|restore| Hlc::from_ms(restore.since_ms)),
             ..Apply::new(action)

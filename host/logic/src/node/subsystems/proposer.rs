@@ -34,7 +34,7 @@ use crate::node::shared::view::NodeView;
 use crate::node::{Op, OpKind};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Action, Command, DecideJob, Decided, Decision, Draft, Job};
+use crate::protocol::job::{Command, DecideJob, Decided, Decision, Draft, Job};
 use crate::protocol::message::{OfferBase, PaxosAsk, Purged, Tag, Vote};
 use crate::protocol::request::Request;
 use crate::replica;
@@ -401,9 +401,12 @@ impl Proposer {
         round.requests.retain(|tag| neighbors.ops.contains(tag));
         let commands: Vec<Command> =
             round.requests.iter().filter_map(|tag| Self::command(neighbors.ops, *tag).cloned()).collect();
-        let needs_plugin =
-            commands.iter().any(|command| matches!(command.action, Action::Apply(_) | Action::PutState(_)));
-        let plugin = cx.view.keyspace(round.key.keyspace).map(|keyspace| keyspace.policy().resolver).ok();
+        let keyspace = cx.view.keyspace(round.key.keyspace).ok();
+        let has_documents = keyspace.is_some_and(|keyspace| keyspace.has_documents() && !keyspace.quarantined);
+        let calls_plugin =
+            |command: &Command| command.action.is_typed() || has_documents && command.condition.is_some();
+        let needs_plugin = commands.iter().any(calls_plugin);
+        let plugin = keyspace.map(|keyspace| keyspace.policy().resolver);
         let CachedPromise { ballot, epoch, base, purged } = promise.clone();
         debug_assert!(base.as_ref().is_none_or(|base| base.written < ballot), "the ballots of a key rise");
         let key_hash = key_hash(&round.key.engine_key(cx.view.state.partition_bits));
@@ -418,14 +421,21 @@ impl Proposer {
             records_attempts: cx.view.state.level >= ATTEMPTS_LEVEL,
             commands,
         };
-        let keyspace = round.key.keyspace;
+        let key = round.key.clone();
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
         let tag = self.enter_step(cx, round, RoundStage::Decide { promise, is_fresh });
         match plugin.filter(|_| needs_plugin) {
             Some(plugin) => {
                 let job = cx.new_job(JobFor::Own(tag));
-                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob { job, keyspace, plugin, draft, until }))));
+                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob {
+                    job,
+                    key,
+                    plugin,
+                    has_documents,
+                    draft,
+                    until,
+                }))));
             }
             None => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
         }

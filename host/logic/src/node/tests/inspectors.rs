@@ -16,7 +16,7 @@ use crate::protocol::watch::{Cursor, Poll};
 use crate::testing::{CARTS, FIRST, FakeResolver, LWW, PREFIXES_PLUGIN, TALLIES};
 use std::sync::Arc;
 
-fn cluster_with(limits: &Limits) -> TestCluster {
+pub(super) fn cluster_with(limits: &Limits) -> TestCluster {
     let mut cluster = TestCluster::new(limits);
     let plugin = Plugin {
         name: "prefixes".into(),
@@ -33,7 +33,7 @@ fn cluster_with(limits: &Limits) -> TestCluster {
     cluster
 }
 
-fn validate(cluster: &mut TestCluster, keyspace: KeyspaceId) {
+pub(super) fn validate(cluster: &mut TestCluster, keyspace: KeyspaceId) {
     cluster.state.validators.insert(keyspace, PREFIXES_PLUGIN);
     cluster.publish_state();
 }
@@ -47,7 +47,7 @@ fn refused(retried: bool) -> Reply {
 }
 
 fn filtered(operation: Operation, argument: &'static str) -> Request {
-    let filter = Some(Arc::new(Filter { plugin: PREFIXES_PLUGIN, argument: argument.into() }));
+    let filter = Some(Arc::new(Filter { plugin: PREFIXES_PLUGIN, argument: argument.into(), shows_refused: false }));
     Request { filter, ..Request::new(operation) }
 }
 

@@ -1,7 +1,7 @@
 //! Jobs for linearizable keyspaces.
 
 use super::JobId;
-use crate::model::id::{Epoch, KeyspaceId};
+use crate::model::id::{Epoch, Key};
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::trail::Arrival;
 use crate::model::version::Version;
@@ -24,8 +24,10 @@ pub struct BoundJob {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecideJob {
     pub job: JobId,
-    pub keyspace: KeyspaceId,
+    pub key: Key,
     pub plugin: ResolverHash,
+    /// Whether a failed condition reports the value, as a get would return it.
+    pub has_documents: bool,
     pub draft: Draft,
     /// The latest deadline of the round's requests.
     pub until: MonoUs,
@@ -68,6 +70,8 @@ pub struct Command {
     pub keeps_expiry: bool,
     /// A query to answer on the state right after the write.
     pub question: Option<Bytes>,
+    /// The inspector that must accept the new value of a data type.
+    pub validator: Option<ResolverHash>,
     /// Identifies the write across its attempts: a hash of the request id and the content.
     pub id: u64,
     pub arrival: Arrival,
@@ -87,8 +91,18 @@ pub enum Action {
     Touch,
     /// Applies this operation of the keyspace's data type.
     Apply(Bytes),
+    /// Applies the operation of the data type that replaces the whole value by this one.
+    PutDocument(Bytes),
     /// Replaces the value by this exported state of the keyspace's data type.
     PutState(Bytes),
+}
+
+impl Action {
+    /// Whether the data type computes the new value.
+    #[must_use]
+    pub const fn is_typed(&self) -> bool {
+        matches!(self, Self::Apply(_) | Self::PutDocument(_) | Self::PutState(_))
+    }
 }
 
 /// The result of applying the requests of one Paxos round. It takes effect once a majority accepts the version.
@@ -117,7 +131,9 @@ pub enum Decided {
     },
     /// The condition does not hold. The field is the key's value, or `None` if the key is absent.
     ConditionFailed(Option<Version>),
-    /// The data type rejected the write, or failed.
+    /// The condition does not hold for a document. The version has its value instead of its state.
+    DocumentDiffers(Version),
+    /// The data type or the validator rejected the write, or failed.
     NotApplied(TypeError),
     /// The key no longer records whether an earlier attempt of the write was applied.
     Forgotten,

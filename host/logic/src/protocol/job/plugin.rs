@@ -7,9 +7,10 @@ use crate::model::time::MonoUs;
 use crate::model::version::Version;
 use crate::port::{
     DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, Policy, Resolve, ResolveError, ResolverHash,
-    Siblings, States, TwoConflicts, TypeError, siblings,
+    Siblings, States, TwoConflicts, TypeError, objection, siblings,
 };
 use alloc::boxed::Box;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -46,6 +47,9 @@ pub enum PluginInput {
         argument: Bytes,
         rows: Vec<InspectedRow>,
     },
+    /// The stored values that a validator must judge. It gets each alone, as for a put. The result is a
+    /// [`PluginOutput::Inspect`] that replaces each refused value by the reason, and rejects the others.
+    Refusals(Vec<InspectedRow>),
     /// The calls for the keys of a page or the puts of a batch. Each can fail without the others.
     Many(Vec<PluginInput>),
 }
@@ -67,6 +71,7 @@ impl PluginInput {
             Self::Merge(siblings) => siblings.values.iter().map(Bytes::len).sum(),
             Self::MergeTwice(conflicts) => conflicts.bytes(),
             Self::Inspect { argument, rows } => argument.len() + rows.iter().map(InspectedRow::bytes).sum::<usize>(),
+            Self::Refusals(rows) => rows.iter().map(InspectedRow::bytes).sum(),
             Self::Many(inputs) => inputs.iter().map(Self::bytes).sum(),
         }
     }
@@ -91,6 +96,15 @@ impl PluginInput {
                 PluginOutput::MergeTwice { rivals, verdict }
             }
             Self::Inspect { argument, rows } => PluginOutput::Inspect(inspectors.inspect(plugin, argument, rows)),
+            Self::Refusals(rows) => {
+                let finding = |row| match objection(inspectors.inspect(plugin, &[], core::slice::from_ref(row))) {
+                    Ok(None) => Ok(Finding::Reject(String::new())),
+                    Ok(Some(reason)) => Ok(Finding::Replace(reason.into())),
+                    Err(failure @ InspectError::Failed(_)) => Ok(Finding::Replace(failure.to_string().into())),
+                    Err(error) => Err(error),
+                };
+                PluginOutput::Inspect(rows.iter().map(finding).collect())
+            }
             Self::Many(inputs) => {
                 PluginOutput::Many(inputs.iter().map(|one| one.call(plugin, types, resolve, inspectors)).collect())
             }

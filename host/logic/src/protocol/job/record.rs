@@ -6,11 +6,12 @@ use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key};
 use crate::model::time::{Hlc, MonoUs};
-use crate::model::version::Version;
-use crate::port::{Durability, Policy};
+use crate::model::version::{Version, value_digest};
+use crate::port::{Durability, Policy, ResolverHash};
 use crate::protocol::exchange::Work;
 use crate::protocol::message::Want;
 use crate::protocol::page::PageAsk;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -77,11 +78,13 @@ pub struct Apply {
     pub action: ApplyAction,
     /// A query to answer on the new state. If it fails, nothing is written.
     pub question: Option<Bytes>,
+    /// The inspector that must accept the new value.
+    pub validator: Option<Box<ResolverHash>>,
     /// The client connection that sent the operation. A plugin failure is attributed to this connection.
     pub connection: u64,
     /// The coordinator's wall clock in Unix milliseconds, which decides whether the value has expired.
     pub wall_ms: u64,
-    /// Whether an existing value keeps its expiry. True if neither the request nor the keyspace sets a lifetime.
+    /// Whether an existing value keeps its expiry.
     pub keeps_expiry: bool,
     /// The cluster's feature level, which decides what the new version's lineage may hold.
     pub level: u32,
@@ -100,6 +103,7 @@ impl Apply {
             seen: Vec::new(),
             action,
             question: None,
+            validator: None,
             connection: 0,
             wall_ms: 0,
             keeps_expiry: false,
@@ -115,6 +119,10 @@ impl Apply {
 pub enum ApplyAction {
     /// Apply this client operation to the CRDT state.
     Operate(Bytes),
+    /// Apply the operation that replaces the whole value by this one.
+    Put(Bytes),
+    /// Give the value the expiry of the write.
+    Touch,
     /// Delete the value, so that the next operation starts from an empty state.
     Delete,
     /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
@@ -130,14 +138,24 @@ pub enum ApplyAction {
 }
 
 impl ApplyAction {
-    /// The payload of this CRDT write. Deduplication uses it to tell apart writes that have the same request id and
-    /// key.
+    /// What tells this write from others with the same request id and key.
     #[must_use]
     pub fn input(&self) -> Bytes {
         match self {
             Self::Operate(input) | Self::Replace(input) | Self::Fill(input) => input.clone(),
+            Self::Put(value) => [&b"\0put"[..], &value_digest(Some(value)).to_le_bytes()].concat().into(),
+            Self::Touch => Bytes::from_static(b"\0touch"),
             Self::Delete => Bytes::from_static(b"\0delete"),
             Self::Rewrite(_) | Self::Dedup => Bytes::new(),
+        }
+    }
+
+    /// The operation, value or state that the client has sent, if any.
+    #[must_use]
+    pub const fn payload(&self) -> Option<&Bytes> {
+        match self {
+            Self::Operate(input) | Self::Put(input) | Self::Replace(input) | Self::Fill(input) => Some(input),
+            Self::Touch | Self::Delete | Self::Rewrite(_) | Self::Dedup => None,
         }
     }
 }

@@ -3,7 +3,7 @@ use crate::model::id::Epoch;
 use crate::model::record::{FORMAT_ATTEMPTS, FORMAT_TRAIL, Record};
 use crate::model::trail::TRAIL_MAX;
 use crate::protocol::message::Purged;
-use crate::testing::{TALLY_PLUGIN, Tallies};
+use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
 use alloc::vec::Vec;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -32,7 +32,10 @@ impl History {
         let draft = &mut self.0;
         draft.wall_ms += 1;
         (draft.ballot, draft.commands) = (Hlc::from_ms(draft.wall_ms), commands.into());
-        let decision = decide(draft, Some((&Tallies, TALLY_PLUGIN)));
+        let key = &key("k");
+        let plugins =
+            TypePlugins { types: &Tallies, inspectors: &Prefixes, key, data_type: TALLY_PLUGIN, has_documents: false };
+        let decision = decide(draft, Some(plugins));
         draft.base = Some(decision.version.clone());
         decision
     }
@@ -62,6 +65,7 @@ fn command(id: u64, action: Action) -> Command {
         expires_ms: 0,
         keeps_expiry: false,
         question: None,
+        validator: None,
         id,
         arrival,
         proposed: None,

@@ -1,8 +1,8 @@
-//! Applies operations, deletes and replacements to the local record of a data type (CRDT).
+//! Applies operations, puts, touches, deletes and replacements to the local record of a data type (CRDT).
 
 use super::Ports;
 use super::working_copy::WorkingCopy;
-use crate::cluster::{PURGE_LEVEL, TRIM_LEVEL};
+use crate::cluster::{DOCUMENTS_LEVEL, PURGE_LEVEL, TRIM_LEVEL};
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
@@ -16,6 +16,7 @@ use crate::port::{NewState, States, StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::shadow::{Called, ShadowCollector};
+use crate::replica::validate::validate;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -37,6 +38,8 @@ struct CurrentValue {
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
+    /// When the content was last changed. Zero while earlier releases can't read that in a record.
+    changed: Hlc,
     /// The cutoff with which this write deletes or replaces the value.
     cutoff_all: Hlc,
 }
@@ -63,9 +66,11 @@ impl CurrentValue {
         let first_birth = if apply.level >= PURGE_LEVEL || cutoff > Hlc::ZERO { now } else { Hlc::ZERO };
         let born = births.clone().min().unwrap_or(first_birth);
         let trims = cutoffs.trims && cutoff == cutoffs.deleted && cutoff > Hlc::ZERO;
+        let changed = living.iter().map(Version::changed).max();
         Self {
             states: States::of(&living),
-            lineage: Lineage { born, cutoff, trims, expired_by },
+            lineage: Lineage { born, cutoff, trims, expired_by, ..Lineage::NONE },
+            changed: changed.filter(|_| apply.level >= DOCUMENTS_LEVEL).unwrap_or_default(),
             expires_ms: lineage::expires_ms(living.iter()),
             cutoff_all: births.map(Hlc::next).fold(now, Hlc::max),
         }
@@ -171,6 +176,12 @@ impl WorkingCopy {
                 return WriteOutcome::NotApplied(error);
             }
         };
+        if let (Some(validator), Some(state), Some(_)) = (apply.validator.as_deref().copied(), &state, action.payload())
+            && let Err(error) =
+                validate((ports.types, self.policy.resolver), (ports.inspectors, validator), &job.key, state)
+        {
+            return WriteOutcome::NotApplied(error);
+        }
         let view = |question| ports.types.view(self.policy.resolver, state.as_slice(), question);
         let answer = match apply.question.as_ref().filter(|_| state.is_some()).map(view).transpose() {
             Ok(answer) => answer,
@@ -193,7 +204,7 @@ impl WorkingCopy {
     fn content(
         &self,
         TypedWrite { job, apply, action }: TypedWrite<'_>,
-        CurrentValue { states, lineage, expires_ms, cutoff_all }: CurrentValue,
+        CurrentValue { states, lineage, expires_ms, changed, cutoff_all }: CurrentValue,
         dot: Dot,
         ports: Ports<'_>,
         collector: &mut ShadowCollector<'_>,
@@ -207,21 +218,28 @@ impl WorkingCopy {
                 error => error,
             })
         };
+        let mut operate = |operation: &Bytes| {
+            let actor = lineage.actor(ports.dots.actor(dot.incarnation));
+            let now = job.version.written;
+            // A type that trims gets the timestamp as its counter, so that its dots tell old content from new. That
+            // takes another actor, because a rollback may bring the lower counters back.
+            let timed = Dot { incarnation: Incarnation(actor.0 ^ 1), counter: now.0, ..dot };
+            let at = (if trims() { timed } else { Dot { incarnation: actor, ..dot } }, now);
+            let expires_ms = if apply.keeps_expiry && !states.is_empty() { expires_ms } else { job.version.expires_ms };
+            let states = states.trimmed(ports.types, plugin)?;
+            let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
+            let (operation, made) = (operation.clone(), state.clone());
+            collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
+            Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
+        };
+        // The same content must not pass for newer than a concurrent delete, which would leave an empty value.
+        let repeat = |expires_ms| {
+            let state = ports.types.join(plugin, &states.trimmed(ports.types, plugin)?)?;
+            Ok(NewContent::state(state, Lineage { changed, ..lineage }, expires_ms))
+        };
         match action {
-            ApplyAction::Operate(operation) => {
-                let actor = lineage.actor(ports.dots.actor(dot.incarnation));
-                let now = job.version.written;
-                // A type that trims gets the timestamp as its counter, so that its dots tell old content from new. That
-                // takes another actor, because a rollback may bring the lower counters back.
-                let timed = Dot { incarnation: Incarnation(actor.0 ^ 1), counter: now.0, ..dot };
-                let at = (if trims() { timed } else { Dot { incarnation: actor, ..dot } }, now);
-                let states = states.trimmed(ports.types, plugin)?;
-                let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
-                let (operation, made) = (operation.clone(), state.clone());
-                collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
-                let expires_ms = if apply.keeps_expiry { expires_ms } else { job.version.expires_ms };
-                Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
-            }
+            ApplyAction::Operate(operation) => operate(operation),
+            ApplyAction::Put(value) => operate(&ports.types.replacement(plugin, value)?),
             ApplyAction::Delete => {
                 Ok(NewContent::tombstone(Lineage { cutoff: cutoff_all, trims: trims(), ..Lineage::NONE }))
             }
@@ -241,17 +259,19 @@ impl WorkingCopy {
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(NewContent::tombstone(lineage)),
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => ports
-                .types
-                .join(plugin, &states.trimmed(ports.types, plugin)?)
-                .map(|state| NewContent::state(state, lineage, expires_ms)),
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Touch if states.is_empty() => {
+                Ok(NewContent::tombstone(lineage))
+            }
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => repeat(expires_ms),
+            ApplyAction::Touch => repeat(job.version.expires_ms),
         }
     }
 
     /// Records that the data type plugin failed on an operation. Repeated failures put the plugin in quarantine.
     fn blame(&self, job: &WriteJob, apply: &Apply, state_bytes: usize, error: &TypeError, ports: Ports<'_>) {
-        if let (TypeError::Failed(reason), ApplyAction::Operate(operation)) = (error, &apply.action) {
+        if let (TypeError::Failed(reason), ApplyAction::Operate(operation) | ApplyAction::Put(operation)) =
+            (error, &apply.action)
+        {
             let key = digest::key_hash(&job.key.engine_key(ports.partition_bits));
             ports.types.blame(self.policy.resolver, key, apply.connection, state_bytes + operation.len(), reason);
         }

@@ -95,7 +95,7 @@ impl Outcome {
     pub fn of(reply: &Reply) -> Self {
         match reply {
             Ok(Answer::Found { versions, .. }) if versions.is_empty() => Self::NotFound,
-            Ok(Answer::Viewed { answer: None }) => Self::NotFound,
+            Ok(Answer::Viewed { answer: None, .. }) => Self::NotFound,
             Ok(_) => Self::Ok,
             Err(OpError::Invalid(_) | OpError::UnknownKeyspace(_) | OpError::ContextNeeded) => Self::Invalid,
             Err(OpError::TooLarge { .. }) => Self::TooLarge,

@@ -26,6 +26,8 @@ enum Memo {
     Join { states: Vec<Bytes>, result: Result<Bytes, TypeError> },
     View { states: Vec<Bytes>, question: Bytes, result: Result<Bytes, TypeError> },
     Trim { state: Bytes, cutoff: Hlc, result: Result<Bytes, TypeError> },
+    Replacement { value: Bytes, result: Result<Bytes, TypeError> },
+    Inspect { rows: Vec<InspectedRow>, result: Result<Vec<Finding>, InspectError> },
     Merge { siblings: Box<Siblings>, result: Result<Merged, ResolveError> },
 }
 
@@ -194,6 +196,16 @@ impl DataTypes for PluginCalls<'_> {
         self.memoized(data_type, find, || self.parts.types.drop_before(data_type, input, at), memo)
     }
 
+    fn replacement(&self, data_type: ResolverHash, input: &Bytes) -> Result<Bytes, TypeError> {
+        self.check_time().map_err(TypeError::NoSpace)?;
+        let find = |memo: &Memo| match memo {
+            Memo::Replacement { value, result } if value == input => Some(result.clone()),
+            _ => None,
+        };
+        let memo = |result| Memo::Replacement { value: input.clone(), result };
+        self.memoized(data_type, find, || self.parts.types.replacement(data_type, input), memo)
+    }
+
     fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {
         // After a dry run, the commit reports the same failure.
         if !matches!(self.purpose, Purpose::DryRun) {
@@ -207,9 +219,15 @@ impl Inspectors for PluginCalls<'_> {
         &self,
         inspector: ResolverHash,
         argument: &[u8],
-        rows: &[InspectedRow],
+        input: &[InspectedRow],
     ) -> Result<Vec<Finding>, InspectError> {
         self.check_time().map_err(InspectError::NoSpace)?;
-        self.timed(inspector, || self.parts.inspectors.inspect(inspector, argument, rows))
+        // Only validators run in a commit, and they have no argument.
+        let find = |memo: &Memo| match memo {
+            Memo::Inspect { rows, result } if rows == input => Some(result.clone()),
+            _ => None,
+        };
+        let memo = |result| Memo::Inspect { rows: input.to_vec(), result };
+        self.memoized(inspector, find, || self.parts.inspectors.inspect(inspector, argument, input), memo)
     }
 }

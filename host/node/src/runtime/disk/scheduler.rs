@@ -90,7 +90,7 @@ impl QueuedWrite {
     fn needs_dry_run(&self, now: Instant, slowness: Slowness) -> bool {
         let is_slow = slowness.is_slow(now, self.input_bytes());
         match self.job.policy.role {
-            Role::DataType => is_slow && may_call_plugin(&self.job),
+            Role::DataType | Role::DocumentType => is_slow && may_call_plugin(&self.job),
             Role::WriteMerger => is_slow || self.stored_bytes.is_none(),
             Role::Resolver | Role::ReadMerger | Role::Inspector => false,
         }
@@ -416,14 +416,19 @@ impl WriteScheduler {
             *per_plugin.entry(write.1).or_default() += 1;
             *per_keyspace.entry(*write).or_default() += 1;
         }
+        // The cost of one write and of all writes of each keyspace, with its plugin and its validator together.
+        let mut costs: BTreeMap<KeyspaceId, (Duration, Duration)> = BTreeMap::new();
         for ((keyspace, plugin), writes) in per_keyspace {
+            // Several keyspaces may share one plugin, so average its run time over all their writes.
+            let each = took.get(&plugin).copied().unwrap_or_default() / per_plugin[&plugin];
+            let cost = costs.entry(keyspace).or_default();
+            *cost = (cost.0 + each, cost.1 + each * writes);
+        }
+        for (keyspace, (each, all)) in costs {
             // The cost of these writes is known from their dry run.
             if self.queues.get(&keyspace).is_some_and(|queue| queue.stage != Stage::NoDryRun) {
                 continue;
             }
-            // Several keyspaces may share one plugin, so average its run time over all their writes.
-            let each = took.get(&plugin).copied().unwrap_or_default() / per_plugin[&plugin];
-            let all = each * writes;
             if all < SLOW_THRESHOLD && !self.queues.contains_key(&keyspace) {
                 continue;
             }

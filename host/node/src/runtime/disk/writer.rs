@@ -10,7 +10,7 @@ use super::syncer::CommittedGroup;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
-use mks_logic::port::{Role, TypeError};
+use mks_logic::port::{ResolverHash, Role, TypeError};
 use mks_logic::protocol::job::{Done, HintJob, HintWork, Job, MoveJob, MoveWork, Outcome, WriteJob};
 use mks_logic::protocol::message::{Refused, WriteOutcome};
 use mks_logic::replica::{self, Fsync, hint};
@@ -236,7 +236,8 @@ fn value_bytes(job: &Job) -> usize {
         // The size of a CRDT after this operation is not known yet. Estimate it from the versions that the coordinator
         // read.
         Job::Write(WriteJob { apply: Some(apply), .. }) => {
-            apply.seen.iter().map(Version::value_bytes).sum::<usize>() + apply.action.input().len()
+            apply.seen.iter().map(Version::value_bytes).sum::<usize>()
+                + apply.action.payload().map_or(0, |payload| payload.len())
         }
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
@@ -253,6 +254,11 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> Option<usize> {
     }
     let known = parts.meta_cache.get(&key.engine_key(parts.partition_bits));
     known.map(|known| known.rows.iter().map(|row| row.size as usize).sum())
+}
+
+/// The plugin of a write's keyspace, and the validator of its new value.
+fn plugins_of(job: &WriteJob) -> impl Iterator<Item = ResolverHash> {
+    std::iter::once(job.policy.resolver).chain(job.apply.as_ref().and_then(|apply| apply.validator.as_deref().copied()))
 }
 
 /// Commits a group of writes and passes on their results. Returns false if the node is stopping or the store has failed
@@ -272,11 +278,11 @@ fn commit(
     // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
     let (outcomes, stats, replays) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
     let callers = group.iter().filter(|job| may_call_plugin(job));
-    let plugins: Vec<_> = callers.map(|job| (job.key.keyspace, job.policy.resolver)).collect();
+    let plugins: Vec<_> = callers.flat_map(|job| plugins_of(job).map(|plugin| (job.key.keyspace, plugin))).collect();
     let CallLog { took, conflicts, .. } = calls.into_log();
     scheduler.committed(Instant::now(), &plugins, &took);
     for (plugin, time) in took {
-        let jobs = group.iter().filter(|job| job.policy.resolver == plugin);
+        let jobs = group.iter().filter(|job| plugins_of(job).any(|own| own == plugin));
         let writes = jobs.map(|job| (&job.key, job.policy.role));
         let conflicts = conflicts.get(&plugin).map_or(&[][..], Vec::as_slice);
         for (keyspace, work) in shares::divide(writes, parts.partition_bits, conflicts, time) {

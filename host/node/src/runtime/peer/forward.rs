@@ -235,7 +235,9 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             let (reply, answer) = (reply.clone(), answer.clone());
             WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply, answer })
         }
-        Ok(Answer::Viewed { answer }) => WireReply::Viewed(ForwardedViewed { answer: answer.clone() }),
+        Ok(Answer::Viewed { answer, revision }) => {
+            WireReply::Viewed(ForwardedViewed { answer: answer.clone(), revision: revision.map(|revision| revision.0) })
+        }
         Ok(Answer::Listed { found, count, rest, read_bytes }) => WireReply::Listed(ForwardedListed {
             found: found.iter().map(wire_shown).collect(),
             count: *count,
@@ -290,7 +292,7 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
                 answer: wire.answer,
             }))
         }
-        WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer })),
+        WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer, revision: wire.revision.map(Hlc) })),
         WireReply::Listed(ForwardedListed { found, count, rest, read_bytes }) => {
             let found = found.into_iter().map(shown).collect::<Result<_, _>>()?;
             Ok(Ok(Answer::Listed { found, count, rest, read_bytes }))
@@ -352,11 +354,15 @@ fn hash(wire: &[u8]) -> Result<ResolverHash, Malformed> {
 }
 
 fn wire_filter(filter: &Filter) -> ForwardedFilter {
-    ForwardedFilter { plugin: wire_hash(&filter.plugin), argument: filter.argument.clone() }
+    ForwardedFilter {
+        plugin: wire_hash(&filter.plugin),
+        argument: filter.argument.clone(),
+        shows_refused: filter.shows_refused,
+    }
 }
 
-fn filter(ForwardedFilter { plugin, argument }: ForwardedFilter) -> Result<Arc<Filter>, Malformed> {
-    Ok(Arc::new(Filter { plugin: hash(&plugin)?, argument }))
+fn filter(ForwardedFilter { plugin, argument, shows_refused }: ForwardedFilter) -> Result<Arc<Filter>, Malformed> {
+    Ok(Arc::new(Filter { plugin: hash(&plugin)?, argument, shows_refused }))
 }
 
 fn wire_shown(shown: &Listed) -> ForwardedShown {

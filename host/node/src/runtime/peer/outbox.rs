@@ -68,7 +68,7 @@ pub(super) fn message_bytes(message: &Message) -> usize {
         Message::Voted { vote, .. } => vote.bytes(),
         Message::Forwarded { reply: Err(OpError::ConditionFailed { current: Some(current) }), .. } => value(current),
         Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
-        Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
+        Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer), .. }), .. } => answer.len(),
         Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
         Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
         Message::Forwarded { reply: Ok(Answer::Applied { reply, answer, .. }), .. } => {

@@ -175,9 +175,29 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
+        self.apply_when(Some(request), None, None)
+    }
+
+    /// Validates and authorizes an operation that may have a condition, and a query of its result.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn apply_when(
+        self,
+        request: Option<v1::ApplyRequest>,
+        when: Option<v1::Condition>,
+        question: Option<Bytes>,
+    ) -> Result<Request, Fault> {
+        let request = request.ok_or_else(|| Fault::invalid("the field `apply` is missing; set it to the write"))?;
+        if let Some(question) = &question {
+            self.key(OperationKind::View, request.key.clone())?;
+            size("the question", question.len(), self.limits.value_bytes_max)?;
+        }
         let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
+        let condition = condition(when, keyspace)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
-        self.typed_write(Operation::Apply { key, operation: request.operation }, request.options, keyspace)
+        let operation = Operation::Apply { key, operation: request.operation };
+        Ok(Request { condition, question, ..self.typed_write(operation, request.options, keyspace)? })
     }
 
     /// Validates and authorizes an operation on a CRDT value, with a query of its result.
@@ -185,10 +205,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn apply_and_view(self, request: v1::ApplyAndViewRequest) -> Result<Request, Fault> {
-        let apply = request.apply.ok_or_else(|| Fault::invalid("the field `apply` is missing; set it to the write"))?;
-        self.key(OperationKind::View, apply.key.clone())?;
-        size("the question", request.question.len(), self.limits.value_bytes_max)?;
-        Ok(Request { question: Some(request.question), ..self.apply(apply)? })
+        self.apply_when(request.apply, None, Some(request.question))
     }
 
     /// Validates and authorizes a request that replaces a CRDT value with a state that the client supplies.
@@ -316,11 +333,12 @@ impl<'a> Checker<'a> {
             Some(session_operation::Operation::DeleteIf(request)) => self.delete_if(request),
             Some(session_operation::Operation::BatchIf(request)) => self.batch_if(request),
             Some(session_operation::Operation::ApplyAndView(request)) => self.apply_and_view(request),
+            Some(session_operation::Operation::ApplyIf(request)) => self.apply_if(request),
             Some(session_operation::Operation::Touch(request)) => self.touch(request),
             Some(session_operation::Operation::PutKeepingTtl(request)) => self.put_keeping_ttl(request),
             None => Err(Fault::invalid(
                 "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if, batch_if, \
-                 apply_and_view, touch or put_keeping_ttl; it may be newer than this node",
+                 apply_and_view, apply_if, touch or put_keeping_ttl; it may be newer than this node",
             )
             .with_cause(v1::ErrorCause::UnknownCall)),
         }

@@ -107,7 +107,7 @@ pub fn applied(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Ap
             answer: answer.unwrap_or_default(),
             session,
         }),
-        Answer::Viewed { answer: None } => {
+        Answer::Viewed { answer: None, .. } => {
             let message = "the operation was applied, but the value has since been deleted or has expired";
             Err(Fault { session, ..Fault::new(Reason::NotFound, message) })
         }
@@ -122,8 +122,12 @@ pub fn applied(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Ap
 pub fn viewed(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<ViewResponse, Fault> {
     let session = signer.sign_session(&reply);
     match answer_of(handle, reply)? {
-        Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer, session }),
-        Answer::Viewed { answer: None } => Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") }),
+        Answer::Viewed { answer: Some(answer), revision } => {
+            Ok(ViewResponse { answer, session, revision: revision_number(revision) })
+        }
+        Answer::Viewed { answer: None, .. } => {
+            Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") })
+        }
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -148,8 +152,10 @@ pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Rep
         Ok(Answer::Applied { .. }) => {
             applied(handle, reply, signer).map_or_else(|fault| Result::Error(fault.into()), Result::Applied)
         }
-        Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer, session }),
-        Ok(Answer::Viewed { answer: None }) => {
+        Ok(Answer::Viewed { answer: Some(answer), revision }) => {
+            Result::Viewed(ViewResponse { answer, session, revision: revision_number(revision) })
+        }
+        Ok(Answer::Viewed { answer: None, .. }) => {
             return SessionResult { id, session, result: Some(Result::NotFound(true)), ..SessionResult::default() };
         }
         Ok(Answer::Listed { found, count, rest, .. }) => {

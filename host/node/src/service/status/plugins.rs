@@ -64,7 +64,9 @@ fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quar
         _ if keyspaces.is_empty() => "no keyspace uses it".to_owned(),
         Role::Resolver | Role::WriteMerger => format!("until then, these keyspaces keep all versions: {keyspaces}"),
         Role::ReadMerger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
-        Role::DataType => format!("until then, operations and queries fail in these keyspaces: {keyspaces}"),
+        Role::DataType | Role::DocumentType => {
+            format!("until then, operations and queries fail in these keyspaces: {keyspaces}")
+        }
         Role::Inspector => format!("until then, puts fail in these keyspaces: {keyspaces}"),
     };
     let Quarantine { node, reason, .. } = quarantine;
@@ -98,7 +100,7 @@ fn missing_plugin_text(name: &str, role: Role, keyspaces: &str, why: &str, runs:
             Role::ReadMerger => format!(
                 "PLUGIN_DRIFT: until then, reads of keyspaces {keyspaces} through this node return all siblings"
             ),
-            Role::DataType => format!(
+            Role::DataType | Role::DocumentType => format!(
                 "PLUGIN_DRIFT: until then, operations and queries on keyspaces {keyspaces} fail through this node"
             ),
             Role::Inspector => format!("until then, puts into keyspaces {keyspaces} fail through this node"),

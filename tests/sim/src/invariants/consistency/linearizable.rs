@@ -6,6 +6,7 @@
 //! - Ranges and scans are not linearizable, but each of their keys passes as a quorum read.
 
 pub(crate) mod ids;
+pub(crate) mod documents;
 
 use super::{data_types, visibility};
 use crate::excuse::Excuse;
@@ -28,6 +29,11 @@ impl Invariant for Linearizable {
         match event.seen {
             Some(ShownState::Value { value, .. }) if event.call.writes.is_some() && event.call.expect.holds(value) => {
                 Err(format!("{event:?} fails, but shows a value for which its condition holds"))
+            }
+            Some(ShownState::List(ref list))
+                if event.call.writes.is_some() && event.call.expect.holds(list.last().copied()) =>
+            {
+                Err(format!("{event:?} fails, but shows a document for which its condition holds"))
             }
             _ => Ok(()),
         }
@@ -114,11 +120,20 @@ fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
         let agrees =
             list.iter().zip(previous).all(|(number, before)| *follows.entry(*number).or_insert(before) == before);
         // No increment is zero. So a view that contradicts another one, or counts an increment twice, fits nowhere.
-        calls.push(Call { expect: Expect::Is(if agrees { list.last().copied() } else { Some(0) }), ..*call });
+        calls.push(Call {
+            expect: Expect::Is(if agrees { list.last().copied() } else { Some(0) }),
+            writes: None,
+            ..*call
+        });
     }
-    for RegisterEvent { call, .. } in events.iter().filter(|event| event.call.writes.is_some()) {
-        let before = call.writes.flatten().and_then(|number| follows.get(&number));
-        calls.push(Call { expect: before.map_or(Expect::Any, |before| Expect::Is(*before)), ..*call });
+    for RegisterEvent { call, seen, replaces, .. } in events.iter().filter(|event| event.call.writes.is_some()) {
+        let before = call.writes.flatten().and_then(|number| follows.get(&number)).filter(|_| !replaces);
+        let expect = |before: &Value| Expect::Is(if call.expect.holds(*before) { *before } else { Some(0) });
+        match seen {
+            None => calls.push(Call { expect: before.map_or(call.expect, expect), ..*call }),
+            Some(ShownState::Omitted) => calls.push(Call { expect: Expect::IsNot(None), writes: None, ..*call }),
+            Some(_) => {}
+        }
     }
     calls
 }
@@ -126,7 +141,7 @@ fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
 fn check_revisions(events: &[&RegisterEvent]) -> Verdict {
     let shown = |event: &RegisterEvent| match event.seen {
         Some(ShownState::Value { value, revision, .. }) => (value, revision),
-        Some(ShownState::Omitted) => (None, None),
+        Some(ShownState::Omitted | ShownState::List(_)) => (None, None),
         _ => (event.call.writes.flatten(), event.revision),
     };
     let mut revisions: BTreeMap<u64, Hlc> = BTreeMap::new();

@@ -29,7 +29,7 @@ impl Invariant for Sessions {
             {
                 Err(format!("{read:?} goes back to {latest:?}"))
             }
-            Ok(Answer::Viewed { answer }) => {
+            Ok(Answer::Viewed { answer, .. }) => {
                 let shown = numbers(answer.as_deref().unwrap_or_default()).collect();
                 read.added.difference(&shown).next().map_or(Ok(()), |own| Err(format!("{read:?} misses {own}")))
             }

@@ -174,7 +174,7 @@ impl TargetCluster {
                 let shown = (!versions.is_empty()).then(|| values.collect());
                 Ok(Read { shown, revision: versions.first().and_then(Version::revision), context })
             }
-            Answer::Viewed { answer } => {
+            Answer::Viewed { answer, .. } => {
                 Ok(Read { shown: answer.map(|answer| numbers(&answer).collect()), ..Read::default() })
             }
             other => Err(format!("a read of {key:?} gets {other:?}")),

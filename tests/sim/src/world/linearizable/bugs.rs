@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::protocol::event::Input;
-use mks_logic::protocol::job::{Done, Outcome};
+use mks_logic::protocol::job::{Action, Done, Job, Outcome};
 use mks_logic::protocol::message::{Message, OfferBase, PaxosAsk, Purged, Tag, Vote};
 use mks_logic::protocol::request::Request;
 use std::collections::btree_map::Entry;
@@ -29,6 +29,15 @@ pub(crate) struct PaxosBugState {
 }
 
 impl World {
+    /// Applies the bugs that concern the operations of a round.
+    pub(crate) fn mutate_commands(&self, job: &mut Job) {
+        let Job::Decide(round) = job else { return };
+        for command in round.draft.commands.iter_mut().filter(|command| matches!(command.action, Action::Apply(_))) {
+            command.validator.take_if(|_| self.sim.plan.mutation == Some(Mutation::OperationUnvalidated));
+            command.condition.take_if(|_| self.sim.plan.mutation == Some(Mutation::OperationUnconditional));
+        }
+    }
+
     /// Applies the bugs that concern the stored bound of a node's promises.
     pub(crate) fn mutate_bound(&mut self, id: NodeId, done: &mut Done) {
         let (Outcome::Bound(Some(bound)), boot_id) = (&mut done.outcome, self.sim.machine(id).boot_id) else { return };

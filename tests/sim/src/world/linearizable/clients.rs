@@ -144,25 +144,38 @@ impl World {
         let sim = &self.sim;
         let key = sim.keys[at].clone();
         let typed = sim.plan.paxos.is_some_and(|paxos| paxos.typed);
+        let documents = sim.plan.has_documents();
         let call = Call { began: sim.now_us, ended: None, expect: Expect::Any, writes: None };
-        let mut event =
-            RegisterEvent { key: at, call, revision: None, expires_ms: 0, answer: None, seen: None, is_void: false };
+        let mut event = RegisterEvent {
+            key: at,
+            call,
+            revision: None,
+            expires_ms: 0,
+            answer: None,
+            seen: None,
+            replaces: false,
+            is_void: false,
+        };
         if !writes {
-            let read = if typed { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } };
+            let views = typed && !(documents && rng.chance(50));
+            let read = if views { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } };
             return (Request::new(read), event);
         }
         let number = *sent + 1;
         let now_ms = START_MS + sim.now_us / MS;
         let value = Bytes::copy_from_slice(&number.to_be_bytes());
         let deletes = rng.chance(if typed { 8 } else { 20 });
-        let operation = match (deletes, typed) {
+        // The final check puts a valid document, whatever the key has.
+        let replaces = documents && (client.is_none() || rng.chance(15));
+        event.replaces = replaces;
+        let operation = match (deletes, typed && !replaces) {
             (true, _) => Operation::Delete { key },
             (false, true) => Operation::Apply { key, operation: value },
             (false, false) => Operation::Put { key, value },
         };
         let last = client.and_then(|client| known.get(&(client, at)));
         let (condition, expect) = match (rng.below(10), last) {
-            _ if typed || client.is_none() => (None, Expect::Any),
+            _ if typed && !(documents && rng.chance(30)) || client.is_none() => (None, Expect::Any),
             (0..5, Some((value, revision))) => (Some(Condition::Revision(*revision)), Expect::Is(Some(*value))),
             (0..7, _) => (Some(Condition::Absent), Expect::Is(None)),
             (7, _) => (Some(Condition::Present), Expect::IsNot(None)),
@@ -173,7 +186,7 @@ impl World {
         }
         event.call = Call { expect, writes: Some((!deletes).then_some(number)), ..call };
         let request_id = sim.plan.paxos.map(|paxos| paxos.request_id(client, now_ms, rng.draw()));
-        let question = (typed && !deletes).then_some(ID_QUERY);
+        let question = matches!(operation, Operation::Apply { .. }).then_some(ID_QUERY);
         let mut request =
             Request { condition, request_id, question, expires_ms: Some(event.expires_ms), ..Request::new(operation) };
         self.vary_lifetime(&mut request, &mut event);
@@ -210,7 +223,8 @@ impl World {
 
     /// Sends one request as a final check, and waits for its reply.
     pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
-        while self.sim.plan.faults.has(Fault::Validator) && !is_always_valid(self.registers.sent + 1) {
+        let is_validated = self.sim.plan.faults.has(Fault::Validator) || self.sim.plan.has_documents();
+        while is_validated && !is_always_valid(self.registers.sent + 1) {
             self.registers.sent += 1;
         }
         let (request, event) = self.generate(None, key, writes);
@@ -283,7 +297,12 @@ impl World {
         let forged = self.forged_answer(pending.node, &pending.request);
         let event = &mut self.sim.history.registers[at];
         let now_us = self.sim.now_us;
+        let is_typed = self.sim.plan.is_typed();
         let shown = |version: Option<&Version>, ballot: Hlc| {
+            if is_typed {
+                let value = version.and_then(|version| version.value.as_deref());
+                return ShownState::List(numbers(value.unwrap_or_default()).collect());
+            }
             let value = version.and_then(|version| version.value.as_deref()).map(number);
             let expires_ms = version.map_or(0, |version| version.expires_ms);
             let value = value.max(expires_ms.checked_sub(TOUCHED_MS));
@@ -296,7 +315,7 @@ impl World {
                 event.answer = Some(numbers(forged.as_deref().or(answer.as_deref()).unwrap_or_default()).collect());
             }
             Ok(Answer::Found { versions, latest, .. }) => event.seen = Some(shown(versions.first(), *latest)),
-            Ok(Answer::Viewed { answer }) => {
+            Ok(Answer::Viewed { answer, .. }) => {
                 event.seen = Some(ShownState::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
             }
             Err(OpError::ConditionFailed { current: Some(found) }) if found.value.is_none() => {

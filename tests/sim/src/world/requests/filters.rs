@@ -48,7 +48,7 @@ impl FilteredReads {
 
 /// The filter of a request, with `divisor` as its argument.
 pub(super) fn filter(divisor: u8) -> Arc<Filter> {
-    Arc::new(Filter { plugin: FILTER_PLUGIN, argument: vec![divisor].into() })
+    Arc::new(Filter { plugin: FILTER_PLUGIN, argument: vec![divisor].into(), shows_refused: false })
 }
 
 impl World {

@@ -3,6 +3,8 @@
 //! The first node asks, and tells an owner which validator has accepted the value. That owner asks again only if it
 //! knows another one. Replicas, hints, repairs and restores never ask, so a new rule strands no acknowledged write.
 //!
+//! The value of a data type is known only when its write is applied, so [`crate::replica`] asks about that.
+//!
 //! A batch waits for all its verdicts. Its items then start in their order, as they do without a validator.
 
 use super::Verdicts;
@@ -12,7 +14,7 @@ use crate::model::id::Key;
 use crate::model::impossible::impossible;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::{Finding, InspectError, InspectedRow, ResolverHash};
+use crate::port::{InspectError, InspectedRow, ResolverHash, objection};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, PluginInput, PluginJob, PluginOutput};
@@ -54,14 +56,20 @@ fn puts(operation: &Operation) -> impl Iterator<Item = (u32, &Key, &Bytes)> {
     single.into_iter().chain((0..).zip(items).filter_map(|(at, item)| Some((at, &item.key, item.value.as_ref()?))))
 }
 
+/// The validator that must accept the values of puts in a keyspace, unless that has a data type.
+fn validator_of_puts(state: &State, key: &Key) -> Option<ResolverHash> {
+    let validator = state.validators.get(&key.keyspace).copied();
+    validator.filter(|_| state.keyspaces.get(&key.keyspace).is_some_and(|keyspace| !keyspace.typed()))
+}
+
 impl Node {
     /// Whether the request has a put that the validator of its keyspace has not accepted yet.
     pub(super) fn needs_validation(&self, request: &Request) -> bool {
-        let validators = &self.view.state.validators;
+        let state = &self.view.state;
         let is_unchecked = |key: &Key| {
-            validators.get(&key.keyspace).is_some_and(|validator| Some(validator) != request.validated_by.as_deref())
+            validator_of_puts(state, key).is_some_and(|validator| Some(&validator) != request.validated_by.as_deref())
         };
-        !validators.is_empty()
+        !state.validators.is_empty()
             && !request.origin.restores()
             && puts(&request.operation).any(|(_, key, _)| is_unchecked(key))
     }
@@ -82,15 +90,13 @@ impl Node {
         };
         let state = &self.view.state;
         let open = || puts(&op.request.operation).filter(|(at, ..)| !op.verdicts.contains_key(at));
-        let Some((key, plugin)) =
-            open().find_map(|(_, key, _)| Some((key.clone(), *state.validators.get(&key.keyspace)?)))
+        let Some((key, plugin)) = open().find_map(|(_, key, _)| Some((key.clone(), validator_of_puts(state, key)?)))
         else {
             return self.start_validated(step, tag);
         };
         // Each put has a call of its own, so that a value on which the plugin traps fails no other one.
         let call = |(at, key, value): (u32, &Key, &Bytes)| {
-            let Key { partition_key, sort_key, .. } = key.clone();
-            let rows = alloc::vec![InspectedRow { partition_key, sort_key, value: value.clone() }];
+            let rows = alloc::vec![InspectedRow::of(key, value.clone())];
             (at, PluginInput::Inspect { argument: Bytes::new(), rows })
         };
         let (asked, calls): (Vec<u32>, Vec<_>) =
@@ -125,21 +131,16 @@ impl Node {
         let (validator, asked) = &op.asked;
         let mut outputs = outputs.into_iter();
         for at in asked {
-            let failed = |why: &str| Err(OpError::Inspector { error: InspectError::Failed(why.into()) });
             let verdict = match outputs.next() {
-                Some(PluginOutput::Inspect(Ok(mut findings))) => match findings.pop() {
-                    Some(Finding::Keep) => Ok(*validator),
-                    Some(Finding::Reject(reason)) => Err(OpError::ValueRefused { reason, retried: false }),
-                    Some(Finding::Replace(_)) | None => failed("a validator must keep or reject a value"),
+                Some(PluginOutput::Inspect(findings)) => match objection(findings) {
+                    Ok(None) => Ok(*validator),
+                    Ok(Some(reason)) => Err(OpError::ValueRefused { reason, retried: false }),
+                    Err(InspectError::NoSpace(why)) => {
+                        let error = self.view.state.inspector_not_ready("validator", *validator, &why);
+                        Err(OpError::Inspector { error })
+                    }
+                    Err(error) => Err(OpError::Inspector { error }),
                 },
-                // A validator has no argument, so the client is not at fault.
-                Some(PluginOutput::Inspect(Err(InspectError::Refused(why) | InspectError::Failed(why)))) => {
-                    failed(&why)
-                }
-                Some(PluginOutput::Inspect(Err(InspectError::NoSpace(why)))) => {
-                    let error = self.view.state.inspector_not_ready("validator", *validator, &why);
-                    Err(OpError::Inspector { error })
-                }
                 _ => Err(busy.clone()),
             };
             op.verdicts.insert(*at, verdict);

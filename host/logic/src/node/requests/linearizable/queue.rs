@@ -3,7 +3,7 @@
 use crate::index::receipt::ReceiptId;
 use crate::model::id::Key;
 use crate::node::requests::plugin::check_quarantine;
-use crate::node::requests::write::expiry_ms;
+use crate::node::requests::write::{expiry_ms, keeps_expiry};
 use crate::node::subsystems::proposer::QueuedCommand;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::error::OpError;
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 fn write_id(request: &Request, key: &Key, action: &Action) -> u64 {
     let (kind, content): (u8, &[u8]) = match action {
         Action::Read => return 0,
-        Action::Put(value) => (0, value),
+        Action::Put(value) | Action::PutDocument(value) => (0, value),
         Action::Delete => (1, &[]),
         Action::Apply(operation) => (2, operation),
         Action::PutState(state) => (3, state),
@@ -46,25 +46,24 @@ impl Node {
         let now = self.check_coordinates(step.now)?;
         let keyspace = self.view.keyspace(key.keyspace)?;
         let action = match &request.operation {
+            Operation::Put { value, .. } if keyspace.typed() => Action::PutDocument(value.clone()),
             Operation::Put { value, .. } => Action::Put(value.clone()),
             Operation::Delete { .. } => Action::Delete,
             Operation::Touch { .. } => Action::Touch,
-            Operation::Apply { operation, .. } => {
-                check_quarantine(keyspace).map(|()| Action::Apply(operation.clone()))?
-            }
-            Operation::PutState { state, .. } => {
-                check_quarantine(keyspace).map(|()| Action::PutState(state.clone()))?
-            }
+            Operation::Apply { operation, .. } => Action::Apply(operation.clone()),
+            Operation::PutState { state, .. } => Action::PutState(state.clone()),
             Operation::Get { .. } | Operation::View { .. } => Action::Read,
             Operation::Batch { .. } | Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => {
                 return Err(OpError::Invalid("only a request for one key can be linearizable".into()));
             }
         };
-        let sets_expiry = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
+        let checked = || check_quarantine(keyspace).and_then(|()| self.validator_of_value(&request, &key));
+        let validator = if action.is_typed() { checked()? } else { None };
         let command = Command {
             condition: request.condition.or((action == Action::Touch).then_some(Condition::Present)),
             expires_ms: expiry_ms(&request, keyspace, now),
-            keeps_expiry: request.keeps_ttl || !sets_expiry && matches!(action, Action::Apply(_)),
+            keeps_expiry: keeps_expiry(&request, keyspace),
+            validator,
             question: request.question.clone(),
             id: write_id(&request, &key, &action),
             arrival: self.arrival_of(&request, now),

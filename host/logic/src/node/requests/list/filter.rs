@@ -24,7 +24,10 @@ impl Node {
             return self.extend_page(step, tag, found, stop);
         }
         let plugin = filter.plugin;
-        let input = PluginInput::Inspect { argument: filter.argument.clone(), rows };
+        let input = match filter.shows_refused {
+            true => PluginInput::Refusals(rows),
+            false => PluginInput::Inspect { argument: filter.argument.clone(), rows },
+        };
         let key = Key { keyspace: op.listing().span.keyspace, partition_key: Bytes::new(), sort_key: Bytes::new() };
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);

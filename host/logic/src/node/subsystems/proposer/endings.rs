@@ -17,7 +17,6 @@ use crate::protocol::job::{Action, Command, Decided};
 use crate::protocol::message::Tag;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 /// After an offer, the next promise is remembered for only this many milliseconds. Most keys are not written again
 /// soon, and another offer costs them as little.
@@ -84,18 +83,21 @@ impl Proposer {
             Decided::ConditionFailed(current) => {
                 // The stored state of a data type means nothing to a client, so return only its revision.
                 let shown = |version: Version| {
-                    let value = if is_typed { Some(Bytes::new()) } else { version.value };
+                    let value = version.value.filter(|_| !is_typed);
                     Box::new(Version { value, written: latest, ..version })
                 };
                 Err(OpError::ConditionFailed { current: current.map(shown) })
             }
-            Decided::NotApplied(error @ TypeError::Refused(_)) => Err(OpError::Type { error }),
+            Decided::DocumentDiffers(current) => {
+                Err(OpError::ConditionFailed { current: Some(Box::new(Version { written: latest, ..current })) })
+            }
+            Decided::NotApplied(error) if error.is_refusal() => Err(error.into()),
             Decided::NotApplied(error) => {
                 let may_have_run = command.arrival.attempt != Attempt::First || command.proposed.is_some();
                 let unknown = may_have_run.then(|| round.votes.timed_out(true));
                 let busy = matches!(error, TypeError::NoSpace(_))
                     .then(|| OpError::Busy { operations: ops.unreplied() as u64 });
-                Err(busy.unwrap_or(OpError::Type { error }).after(unknown))
+                Err(busy.unwrap_or(error.into()).after(unknown))
             }
             Decided::Forgotten => Err(OpError::Forgotten),
         }

@@ -62,6 +62,9 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
         OpError::Type { error: TypeError::Refused(text) } => WireError::TypeRefused(text.clone()),
         OpError::Type { error: error @ TypeError::NoSpace(_) } => WireError::NoDot(error.to_string()),
         OpError::Type { error: TypeError::Failed(text) } => WireError::TypeFailed(text.clone()),
+        OpError::Type { error: error @ (TypeError::Invalid(_) | TypeError::Validator(_)) } => {
+            wire_error(&error.clone().into())
+        }
         OpError::Type { error: TypeError::Quarantined(name) } => WireError::TypeQuarantined(name.clone()),
         // Earlier releases know no errors of resolvers. They report one of a data type, which has the same remedy.
         OpError::NoVerdict { key, is_quarantined: false } => WireError::TypeFailed(key.clone()),

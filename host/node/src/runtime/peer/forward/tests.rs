@@ -52,7 +52,11 @@ fn requests() -> Vec<Request> {
         session: Some(Box::default()),
         expires_ms: Some(number.into()),
         validated_by: Some(Box::new(ResolverHash([number; 32]))),
-        filter: Some(Arc::new(Filter { plugin: ResolverHash([number; 32]), argument: vec![1; number.into()].into() })),
+        filter: Some(Arc::new(Filter {
+            plugin: ResolverHash([number; 32]),
+            argument: vec![1; number.into()].into(),
+            shows_refused: number % 2 == 1,
+        })),
         ..Request::new(Operation::Delete { key: some_key() })
     };
     let mut requests: Vec<_> = operations.map(Request::new).into();
@@ -83,7 +87,7 @@ fn answers() -> Vec<Answer> {
             reply: Some("true".into()),
             answer: Some("".into()),
         },
-        Answer::Viewed { answer: None },
+        Answer::Viewed { answer: None, revision: None },
         Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 },
         Answer::Listed {
             found: vec![Listed {
@@ -97,7 +101,7 @@ fn answers() -> Vec<Answer> {
             rest: Some("".into()),
             read_bytes: 9,
         },
-        Answer::Viewed { answer: Some("3".into()) },
+        Answer::Viewed { answer: Some("3".into()), revision: Some(Hlc(7)) },
         Answer::Written {
             written: Hlc(9),
             revision: None,

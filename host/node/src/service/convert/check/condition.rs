@@ -29,6 +29,14 @@ impl Checker<'_> {
         self.delete_when(request.delete.ok_or_else(missing)?, Some(request.condition.unwrap_or_default()))
     }
 
+    /// Validates and authorizes an operation of a data type with a condition.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn apply_if(self, request: v1::ApplyIfRequest) -> Result<Request, Fault> {
+        self.apply_when(request.apply, Some(request.condition.unwrap_or_default()), request.question)
+    }
+
     /// Validates and authorizes a batch whose items may have conditions.
     ///
     /// # Errors
@@ -41,9 +49,9 @@ impl Checker<'_> {
     /// Decides which current values the failed conditions of `request` return. A request without a batch gets its value
     /// only if that has at most `single_bytes_max` bytes.
     pub fn disclosure(self, request: &Request, single_bytes_max: usize) -> Disclosure {
-        // The stored state of a data type is not a value that clients can use.
         let shows = |keyspace: &Keyspace| {
-            !keyspace.typed() && self.permit.is_none_or(|permit| permit.shows(Right::Read, &keyspace.name))
+            keyspace.kind().has(Feature::Get)
+                && self.permit.is_none_or(|permit| permit.shows(Right::Read, &keyspace.name))
         };
         Disclosure::of(request, single_bytes_max, |key| self.state.keyspaces.get(&key.keyspace).is_some_and(shows))
     }

@@ -2,7 +2,8 @@
 
 use super::{Checker, size};
 use mks_format::fault::{Fault, Reason};
-use mks_format::filter::DEFAULT_FILTER;
+use mks_format::filter::{DEFAULT_FILTER, REFUSED_BY, searches_arrays};
+use mks_logic::cluster::DOCUMENTS_LEVEL;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::page::{ARGUMENT_BYTES_MAX, Filter};
 use mks_proto::v1;
@@ -13,9 +14,23 @@ impl Checker<'_> {
     pub(super) fn filter(self, filter: Option<v1::Filter>) -> Result<Option<Arc<Filter>>, Fault> {
         let Some(v1::Filter { plugin, argument }) = filter else { return Ok(None) };
         size("the argument of the filter", argument.len(), ARGUMENT_BYTES_MAX)?;
+        if let Some(validator) = plugin.strip_prefix(REFUSED_BY) {
+            if !argument.is_empty() {
+                return Err(Fault::invalid("a validator takes no argument; nothing was read. Leave it out"));
+            }
+            return Ok(Some(Arc::new(Filter {
+                plugin: self.installed_filter(validator)?,
+                argument,
+                shows_refused: true,
+            })));
+        }
         let name = if plugin.is_empty() { DEFAULT_FILTER } else { &plugin };
+        // The build of an earlier release would find nothing in arrays, and say nothing.
+        if name == DEFAULT_FILTER && self.state.level < DOCUMENTS_LEVEL && searches_arrays(&argument) {
+            self.check_level(DOCUMENTS_LEVEL)?;
+        }
         let plugin = if name == DEFAULT_FILTER { builtin_filter_id(name) } else { self.installed_filter(name)? };
-        Ok(Some(Arc::new(Filter { plugin, argument })))
+        Ok(Some(Arc::new(Filter { plugin, argument, shows_refused: false })))
     }
 
     fn installed_filter(self, name: &str) -> Result<ResolverHash, Fault> {

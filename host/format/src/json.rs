@@ -1,0 +1,58 @@
+//! Removes the whitespace from JSON text, and leaves all its tokens as they are.
+
+use bytes::Bytes;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+
+/// Removes the whitespace between JSON tokens.
+#[must_use]
+pub fn compact(text: &[u8]) -> Bytes {
+    let mut quoted = false;
+    let mut escaped = false;
+    let stays = |byte: &u8| {
+        let stays = quoted || !byte.is_ascii_whitespace();
+        quoted ^= *byte == b'"' && !escaped;
+        escaped = *byte == b'\\' && !escaped;
+        stays
+    };
+    text.iter().copied().filter(stays).collect()
+}
+
+/// Compacts the JSON among the parameters of a plugin, if they exceed `bytes_max`. Smaller ones keep their bytes, and
+/// so the plugin its version.
+#[must_use]
+pub fn fit_parameters(mut parameters: BTreeMap<String, Bytes>, bytes_max: usize) -> BTreeMap<String, Bytes> {
+    if parameters.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > bytes_max {
+        for value in parameters.values_mut() {
+            if let Some(json) = text_of(value).filter(|text| serde_json::from_str::<&RawValue>(text).is_ok()) {
+                *value = compact(json.as_bytes());
+            }
+        }
+    }
+    parameters
+}
+
+/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark.
+fn text_of(file: &[u8]) -> Option<String> {
+    let (unit, rest): (fn([u8; 2]) -> u16, _) = match file {
+        [0xFF, 0xFE, rest @ ..] => (u16::from_le_bytes, rest),
+        [0xFE, 0xFF, rest @ ..] => (u16::from_be_bytes, rest),
+        _ => return Some(str::from_utf8(file).ok()?.trim_start_matches('\u{feff}').to_owned()),
+    };
+    char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_json_loses_its_whitespace_and_only_above_the_limit() {
+        let json = "\u{feff}{ \"a b\\\" \": 1.50 }\r\n";
+        let wide: Bytes = json.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let given = BTreeMap::from([("a".to_owned(), json.into()), ("b".into(), wide), ("c".into(), "x y".into())]);
+        assert_eq!(fit_parameters(given.clone(), 100), given);
+        let compacted = r#"{"a b\" ":1.50}"#;
+        assert_eq!(Vec::from_iter(fit_parameters(given, 50).into_values()), [compacted, compacted, "x y"]);
+    }
+}
