@@ -41,6 +41,32 @@ def test_the_cart_keeps_concurrent_changes_and_a_removed_item_stays_removed(clus
     assert python(cart, "ada") == "{'green tea': 3}\n"
 
 
+@pytest.mark.timeout(600)
+def test_orders_keep_their_schema_and_the_changes_of_two_users(cluster, python):
+    program, schema = EXAMPLES / "orders/orders.py", f"schema=@{EXAMPLES / 'orders/order.json'}"
+    validator = ["--validator", "json-schema", "--param", schema, "--param", "format=check"]
+    cluster.keyspace("--datatype", "json", "--linearizable", *validator, name="orders")
+
+    def start(*arguments):
+        command, env = [sys.executable, program, *arguments], environment(MKS_ADDR=cluster.addresses)
+        return subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    python(program, "place", "17", "ada@example.com", "tea", "tea", "kettle")
+    python(program, "place", "18", "ada@example.com", "kettle")
+    assert "/customer" in start("place", "19", "ada", "tea").communicate()[0]
+    assert (python(program, "with", "tea"), python(program, "with", "kettle")) == ("17\n", "17 18\n")
+    users = [start("note", "17", "a gift"), start("pay", "17"), start("pay", "17")]
+    assert sorted(user.communicate()[0] for user in users) == ["", "", "order 17 is not open\n"]
+    with start("feed", "paid") as feed:
+        try:
+            assert feed.stdout.readline().endswith('"note":"a gift","state":"paid"}\n')
+            assert feed.stdout.readline() == "waiting for changes\n"
+            python(program, "pay", "18")
+            assert any(line.startswith("18 ") for line in feed.stdout)
+        finally:
+            feed.kill()
+
+
 def test_a_session_ends_with_its_lifetime_or_a_logout(cluster, python):
     cluster.keyspace(name="sessions")
     program = EXAMPLES / "sessions.py"
