@@ -1,6 +1,7 @@
-//! Removes the whitespace from JSON text, and leaves all its tokens as they are.
+//! JSON text as people save it: its encoding, its whitespace, and patches of the wrong kind.
 
 use bytes::Bytes;
+use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
@@ -32,8 +33,21 @@ pub fn fit_parameters(mut parameters: BTreeMap<String, Bytes>, bytes_max: usize)
     parameters
 }
 
+/// Whether `text` is a list of steps as in RFC 6902.
+#[must_use]
+pub fn is_json_patch(text: &[u8]) -> bool {
+    let steps: Vec<Value> =
+        serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)).unwrap_or_default();
+    let is_step = |step: &Value| {
+        let is_known = |op| ["add", "remove", "replace", "move", "copy", "test"].contains(&op);
+        step["op"].as_str().is_some_and(is_known) && step["path"].is_string()
+    };
+    !steps.is_empty() && steps.iter().all(is_step)
+}
+
 /// Decodes a file in UTF-8, or in UTF-16 with a byte order mark.
-fn text_of(file: &[u8]) -> Option<String> {
+#[must_use]
+pub fn text_of(file: &[u8]) -> Option<String> {
     let (unit, rest): (fn([u8; 2]) -> u16, _) = match file {
         [0xFF, 0xFE, rest @ ..] => (u16::from_le_bytes, rest),
         [0xFE, 0xFF, rest @ ..] => (u16::from_be_bytes, rest),

@@ -27,7 +27,7 @@ impl DataType for Json {
     const READS_BACK: bool = false;
 
     fn update(context: &Context, state: &Document, op: &[u8]) -> Result<Change<Document>, String> {
-        let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8")?;
+        let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8; save the file in that encoding")?;
         let (json, nulls) = op.strip_prefix("replace").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
         let json = text::minified(json, r#"Send a merge patch such as {"state":"open"}, or `replace DOCUMENT`"#)?;
         // A delta could not say which writes it overrides, so the new state takes its place.
@@ -56,7 +56,8 @@ impl Trimming for Json {
 
 impl Documents for Json {
     fn replacement(value: &[u8]) -> Result<Vec<u8>, String> {
-        let json = std::str::from_utf8(value).map_err(|_| "JSON must be text in UTF-8")?;
+        let json =
+            std::str::from_utf8(value).map_err(|_| "JSON must be text in UTF-8; save the file in that encoding")?;
         Ok(format!("replace {}", text::minified(json, "The value of a put must be a JSON document")?).into())
     }
 }

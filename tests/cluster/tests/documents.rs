@@ -45,10 +45,10 @@ async fn an_import_an_export_and_another_import_keep_all_digits() {
 async fn a_linearizable_document_has_a_schema_and_conditions_on_every_path() {
     let (cluster, shell) = start(3, &format!("--linearizable {WITH_SCHEMA}")).await;
     let mks = |command: &str| format!("mks {command} -k orders --deadline 30s");
-    shell.fails(&mks(r#"apply 17 '{"state": "open"}'"#), 2, &["total", "[VALUE_REFUSED]"]);
+    shell.fails(&mks(r#"apply 17 '{"state": "open"}'"#), 1, &["total", "[VALUE_REFUSED]"]);
     shell.succeeds(&mks(r#"put 17 '{"total": 19.90, "state": "open"}' --if-absent"#));
     let revision = shell.json("view 17 -k orders")["revision"].as_str().unwrap().to_owned();
-    shell.fails(&mks(r#"apply 17 '{"total": null}'"#), 2, &["total", "[VALUE_REFUSED]"]);
+    shell.fails(&mks(r#"apply 17 '{"total": null}'"#), 1, &["total", "[VALUE_REFUSED]"]);
 
     let pay = format!(r#"echo '{{"state": "paid"}}' | {}"#, mks(&format!("apply 17 - --if-revision {revision}")));
     shell.succeeds(&pay);
@@ -83,9 +83,22 @@ async fn a_check_lists_invalid_documents_and_a_patch_repairs_them() {
     assert_lists_the_bad_one("");
 
     assert_eq!(shell.succeeds("mks get bad -k orders"), r#"{"total":-1}"#);
-    shell.fails(r#"mks apply bad '{"state": "paid"}' -k orders"#, 2, &["/total", "[VALUE_REFUSED]"]);
+    shell.fails(r#"mks apply bad '{"state": "paid"}' -k orders"#, 1, &["/total", "[VALUE_REFUSED]"]);
+    let imported =
+        shell.run("mks export all.jsonl --states -k orders; mks import all.jsonl -k orders --skip-bad bad.jsonl");
+    assert_eq!(shell.succeeds("grep -c key bad.jsonl"), "1", "{imported:?}");
     shell.succeeds(r#"mks touch bad --ttl 1h -k orders; mks apply bad '{"total": 2}' -k orders"#);
     assert_eq!(shell.json("keyspace check orders")["refused"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_with_several_items_says_which_one_the_validator_has_refused() {
+    let (_cluster, shell) = start(1, "").await;
+    shell.succeeds(
+        r#"mks keyspace create tags --datatype or-set --validator json-schema --param 'schema={"maxItems": 2}'"#,
+    );
+    shell.fails("mks set add post a b c d -k tags --deadline 30s", 1, &["the item \"c\"", "the 2 before it"]);
+    assert_eq!(shell.succeeds("mks view post -k tags"), r#"["a","b"]"#);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,6 +114,8 @@ async fn no_document_is_lost_by_a_misread() {
         let header = format!("content-type: application/{kind}-patch+json");
         assert_eq!(curl(&["-X", method, "-H", &header, "--data", json_patch, &url]).status, 415, "{method} {kind}");
     }
+    let untyped = curl(&["-X", "PATCH", "--data", json_patch, &cluster.node(1).url("/v1/keyspaces/orders/keys/17")]);
+    assert!(untyped.text().contains("rewrite the body"), "{untyped:?}");
     assert_eq!(shell.succeeds("mks get 17 -k orders"), document);
     assert_eq!(shell.succeeds("mks list --where '/items/*=A' --count -k orders"), "1");
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use mks_builtin::BUILTINS;
 use mks_client::{Channel, Client, Error};
+use mks_format::json::is_json_patch;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse,
@@ -199,17 +200,6 @@ async fn operation(client: &Client, args: &ApplyArgs) -> Result<Bytes, Failure> 
     Ok(operation.slice_ref(line.unwrap_or(&operation)))
 }
 
-/// Whether `text` is a list of steps as in RFC 6902.
-fn is_json_patch(text: &[u8]) -> bool {
-    let steps: Vec<Value> =
-        serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)).unwrap_or_default();
-    let is_step = |step: &Value| {
-        let is_known = |op| ["add", "remove", "replace", "move", "copy", "test"].contains(&op);
-        step["op"].as_str().is_some_and(is_known) && step["path"].is_string()
-    };
-    !steps.is_empty() && steps.iter().all(is_step)
-}
-
 pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
     let viewed = client.view(view_request(&args.key, &args.read, args.question.join(" "))).await?;
     let ViewResponse { answer, revision, .. } = viewed.ok_or(Failure::NotFound)?;
@@ -280,7 +270,15 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     SET.check(client, &args.key, args.write.common.deadline).await?;
     let mut done = Vec::with_capacity(args.items.len());
     for item in &args.items {
-        done.push(client.apply(apply_request(&args.key, &args.write, format!("{word} {item}"))).await?);
+        let applied = client.apply(apply_request(&args.key, &args.write, format!("{word} {item}"))).await;
+        done.push(applied.map_err(|error| match done.len() {
+            _ if args.items.len() == 1 => error.into(),
+            count => {
+                let state =
+                    format!("That concerns the item {item:?}. Of the others, only the {count} before it took effect");
+                Failure::Interrupted(Box::new(error.into()), state)
+            }
+        })?);
     }
     if let [only] = &done[..] {
         return report(only, output);

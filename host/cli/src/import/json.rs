@@ -87,7 +87,7 @@ impl<'a> Object<'a> {
 
     /// Whether `mks export` has written only some fields of the value.
     fn is_partial(&self) -> bool {
-        self.options.is_for_export() && self.members.get(PARTIAL).is_some_and(|mark| mark.get() == "true")
+        !self.options.whole && self.members.get(PARTIAL).is_some_and(|mark| mark.get() == "true")
     }
 
     fn value_name(&self) -> &str {

@@ -223,7 +223,7 @@ async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Resul
     let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
     let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options };
     let is_refusal = |error: &Error| match error.reason() {
-        "OPERATION_REFUSED" | "TOO_LARGE" => true,
+        "OPERATION_REFUSED" | "VALUE_REFUSED" | "TOO_LARGE" => true,
         "INVALID" => expires_within(&put.item, CLOCK_OFFSET),
         _ => false,
     };

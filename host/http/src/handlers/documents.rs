@@ -14,6 +14,7 @@ use axum::response::Response;
 use mks::net::Unread;
 use mks::service::handle::Handle;
 use mks_format::fault::Fault;
+use mks_format::json::is_json_patch;
 use std::sync::Arc;
 
 const DATA_TYPE: &str = "json";
@@ -32,12 +33,13 @@ fn unsupported(problem: &str, remedy: &str) -> Refusal {
 
 /// A JSON Patch (RFC 6902) is an array. As a merge patch or a value, it would replace the whole document.
 fn refuse_json_patch(headers: &HeaderMap) -> Result<(), Refusal> {
-    if !content::has_type(headers, JSON_PATCH) {
-        return Ok(());
-    }
+    if content::has_type(headers, JSON_PATCH) { Err(json_patch_refusal()) } else { Ok(()) }
+}
+
+fn json_patch_refusal() -> Refusal {
     let remedy =
         format!(r#"rewrite the body as a merge patch, such as {{"state":"paid"}}, and send it as {MERGE_PATCH}"#);
-    Err(unsupported("the body is a JSON Patch, which would replace the whole document", &remedy))
+    unsupported("the body is a JSON Patch, which would replace the whole document", &remedy)
 }
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}`, for a document or a plain value.
@@ -113,7 +115,9 @@ pub(crate) async fn patch(
         }
         refuse_json_patch(&headers)?;
         if !content::has_type(&headers, MERGE_PATCH) {
-            return Err(unsupported("the body must be a merge patch", &format!("send it as {MERGE_PATCH}")));
+            // With only another media type, a JSON Patch would pass.
+            let other_type = || unsupported("the body must be a merge patch", &format!("send it as {MERGE_PATCH}"));
+            return Err(if is_json_patch(patch) { json_patch_refusal() } else { other_type() });
         }
         if patch.starts_with(b"replace") {
             let message = "a merge patch must be JSON. Nothing was written; to replace the document, PUT it";

@@ -47,7 +47,7 @@ pub(super) async fn check(client: &Client, args: &CheckArgs, output: &Output) ->
     }
     bar.finish_and_clear();
     output.result(&json!({ "validator": validator, "refused": refused }), |_| match refused {
-        0 => format!("{validator} accepts all values"),
+        0 => format!("{validator} refuses no stored value"),
         _ => format!("{validator} refuses the values of {}", units::keys(refused)),
     })?;
     if refused == 0 { Ok(()) } else { Err(Failure::Exited(1)) }

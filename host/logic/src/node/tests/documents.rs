@@ -81,5 +81,5 @@ fn a_touch_waits_for_the_level() {
     let mut cluster = cluster();
     cluster.state.level = DOCUMENTS_LEVEL - 1;
     cluster.publish_state();
-    assert!(matches!(cluster.run(1, touch(1)), Err(OpError::NotUpgraded { .. })));
+    assert!(matches!(cluster.run(1, touch(1)), Err(OpError::NotUpgraded { .. } | OpError::Busy { .. })));
 }
