@@ -157,7 +157,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         ("/v1/keyspaces/{keyspace}/get", post(batches::get)),
         ("/v1/keyspaces/{keyspace}/batch", post(batches::write)),
-        (typed::APPLY_ROUTE, post(documents::apply)),
+        (keys::APPLY_ROUTE, post(documents::apply)),
         ("/v1/keyspaces/{keyspace}/view/{key}", get(typed::view)),
         ("/v1/keyspaces/{keyspace}/state/{key}", put(typed::put_state)),
         (WATCH_ROUTE, get(lists::watch)),

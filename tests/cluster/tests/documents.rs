@@ -50,9 +50,9 @@ async fn a_linearizable_document_has_a_schema_and_conditions_on_every_path() {
     let revision = shell.json("view 17 -k orders")["revision"].as_str().unwrap().to_owned();
     shell.fails(&mks(r#"apply 17 '{"total": null}'"#), 1, &["total", "[VALUE_REFUSED]"]);
 
-    let pay = format!(r#"echo '{{"state": "paid"}}' | {}"#, mks(&format!("apply 17 - --if-revision {revision}")));
-    shell.succeeds(&pay);
-    assert!(shell.run(&pay).stderr.contains("[CONDITION_FAILED]"));
+    let patch = format!(r#"echo '{{"state": "paid"}}' | {}"#, mks(&format!("apply 17 - --if-revision {revision}")));
+    shell.succeeds(&patch);
+    assert!(shell.run(&patch).stderr.contains("[CONDITION_FAILED]"));
 
     for id in 1..=3 {
         let url = cluster.node(id).url("/v1/keyspaces/orders/keys/17?deadline_ms=30000");

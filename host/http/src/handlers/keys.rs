@@ -41,8 +41,9 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// Only the writes of this route, of [`TOUCH_ROUTE`] and of operations take conditions.
+/// Only the writes of this route, of [`TOUCH_ROUTE`] and of [`APPLY_ROUTE`] take conditions.
 pub(crate) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
+pub(crate) const APPLY_ROUTE: &str = "/v1/keyspaces/{keyspace}/apply/{key}";
 pub(crate) const TOUCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/touch/{key}";
 /// How often a write with several conditions is tried while other clients change the key.
 const ATTEMPTS_MAX: usize = 8;

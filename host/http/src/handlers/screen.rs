@@ -2,8 +2,7 @@
 //!
 //! Other unknown headers pass, because proxies and libraries add their own.
 
-use super::keys::{KEY_ROUTE, TOUCH_ROUTE, not_modified, query};
-use super::typed::APPLY_ROUTE;
+use super::keys::{APPLY_ROUTE, KEY_ROUTE, TOUCH_ROUTE, not_modified, query};
 use crate::answer::{CONTEXT, Refusal, SESSION};
 use crate::body::expect_no_body;
 use crate::conditions::{ConditionVerdict, Conditions};

@@ -27,7 +27,6 @@ use mks_proto::v1::{
     ApplyRequest, ApplyResponse, Condition, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
 };
 
-pub(crate) const APPLY_ROUTE: &str = "/v1/keyspaces/{keyspace}/apply/{key}";
 /// The data types whose operations end in a number, and so may end in the line break that `echo` adds. In a set or a
 /// map, a line break is data.
 const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];

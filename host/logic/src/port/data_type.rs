@@ -1,8 +1,8 @@
 //! The interface to data types (CRDTs).
 
-use super::inspector::InspectError;
+use super::inspector::{InspectError, InspectedRow, Inspectors, objection};
 use super::resolver::ResolverHash;
-use crate::model::id::Dot;
+use crate::model::id::{Dot, Key};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use alloc::string::String;
@@ -177,5 +177,20 @@ impl TypeError {
         let text = "a delete has removed a part of this value, and this version of the data type can't tell which. \
                     Alter the keyspace to a version that exports `trimming`, or delete the key";
         Self::Refused(text.into())
+    }
+}
+
+/// Asks the validator of a keyspace about the whole value of the `state` that a write would leave.
+pub(crate) fn validate_state(
+    (types, data_type): (&dyn DataTypes, ResolverHash),
+    (inspectors, validator): (&dyn Inspectors, ResolverHash),
+    key: &Key,
+    state: &Bytes,
+) -> Result<(), TypeError> {
+    let value = types.view(data_type, core::slice::from_ref(state), &Bytes::new())?;
+    match objection(inspectors.inspect(validator, &[], &[InspectedRow::of(key, value)])) {
+        Ok(objection) => objection.map_or(Ok(()), |reason| Err(TypeError::Invalid(reason))),
+        Err(InspectError::NoSpace(why)) => Err(TypeError::NoSpace(why)),
+        Err(error) => Err(TypeError::Validator(error)),
     }
 }

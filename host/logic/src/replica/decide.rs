@@ -3,14 +3,13 @@
 //! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type and
 //! its validator. It touches no store: the result takes effect only when a majority of the owners accept it.
 
-use super::validate::validate;
 use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
 use crate::model::trail::{
     ANSWER_BYTES_MAX, Arrival, Attempt, QUESTION_HASH_BYTES, RETRY_WINDOW_MS, Trail, TrailEntry,
 };
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError};
+use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError, validate_state};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
 use crate::protocol::operation::Condition;
 use alloc::format;
@@ -233,7 +232,7 @@ impl<'a> Register<'a> {
     fn evaluate(&self, command: &Command, revision: Hlc) -> Result<Evaluated, TypeError> {
         let (value, reply) = self.next_value(command, revision)?;
         if let (Some(plugins), Some(validator), Some(state)) = (self.plugins, command.validator, &value) {
-            validate((plugins.types, plugins.data_type), (plugins.inspectors, validator), plugins.key, state)?;
+            validate_state((plugins.types, plugins.data_type), (plugins.inspectors, validator), plugins.key, state)?;
         }
         let asked = self.plugins.zip(command.question.as_ref());
         let answer = asked.map(|(plugins, question)| plugins.view(value.as_ref(), question)).transpose()?;

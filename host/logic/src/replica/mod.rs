@@ -4,7 +4,6 @@
 //! Each runs as a disk job: [`crate::protocol::job::Job::run`] calls these functions on a disk thread.
 
 mod ports;
-mod validate;
 mod read;
 mod page;
 mod pack;

@@ -34,7 +34,7 @@ impl Reconciler {
         self.replaced_types.keys().copied().collect()
     }
 
-    /// A keyspace keeps the build of its built-in data type. Those of earlier releases can't trim and have no documents,
+    /// A keyspace keeps the build of its built-in data type. Those of earlier releases lack trimming and puts,
     /// and `json` could mix two replacements. So once all members run this release, such a keyspace gets this node's
     /// build, which reads the same states. A keyspace whose type has documents gets that role then. Every member
     /// proposes that, and the first proposal takes effect.

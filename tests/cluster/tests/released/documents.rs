@@ -85,7 +85,7 @@ impl Documents {
         run(KEYSPACES);
     }
 
-    /// Asserts that the node `id` refuses what an older node would skip: a validator, a condition, or a search of arrays.
+    /// Asserts that the node `id` refuses what an older node would skip, such as a validator or a condition.
     pub(super) fn assert_waits_for_the_upgrade(&self, cluster: &Cluster, id: u64) {
         for command in [
             "mks keyspace alter orders --validator json-schema --param schema=false",

@@ -1,6 +1,7 @@
 //! Tests of the plugin life cycle in the cluster's Raft state machine alone, without distributing plugins to nodes.
 
 use super::*;
+use crate::cluster::DOCUMENTS_LEVEL;
 use crate::port::{Policy, Role};
 
 fn hash_of(n: u8) -> ResolverHash {
@@ -534,7 +535,11 @@ fn only_a_usable_inspector_is_a_validator_and_it_is_nothing_else() {
     refused(&state, &alter_to(2, "2.0.0"));
     refused(&state, &Entry::AlterKeyspace { keyspace: Keyspace { role: Role::Inspector, ..resolved_by(2, "2.0.0") } });
     let typed = Keyspace { name: "hits".into(), role: Role::DataType, mode: KeyspaceMode::Causal, ..default() };
-    assert!(text(&state, Entry::CreateValidated { keyspace: typed, validator: hash_of(2) }).contains("takes no puts"));
+    let validated = Entry::CreateValidated { keyspace: typed, validator: hash_of(2) };
+    assert!(
+        text(&State { level: DOCUMENTS_LEVEL - 1, ..state.clone() }, validated.clone()).contains("earlier release")
+    );
+    apply(&mut state.clone(), &[validated]);
     let mut stopped = state.clone();
     apply(&mut stopped, &[quarantine(2, 1)]);
     assert!(matches!(refused(&stopped, &validate(&stopped, default(), Some(2))), Refusal::PluginQuarantined { .. }));

@@ -254,9 +254,6 @@ const V7_TOUCHED: &[u8] = include_bytes!("../../../fixtures/record_v7_touched.bi
 fn a_touched_state_stays_compatible() {
     let mut record = Record::decode(&Bytes::from_static(V3)).unwrap();
     record.versions[0].lineage.changed = Hlc(0x0192_5D3A_7D00_0000);
-    if V7_TOUCHED.is_empty() {
-        std::fs::write("fixtures/record_v7_touched.bin", record.encode()).unwrap();
-    }
     assert_eq!(record.encode(), V7_TOUCHED);
     assert_eq!(Record::decode(&Bytes::from_static(V7_TOUCHED)), Ok(record));
 }

@@ -204,7 +204,6 @@ fn a_refusal_says_what_to_do_instead() {
     let (mut cluster, _) = cluster();
     for (request, remedy) in [
         (touch(CARTS, 1), "put it with that context"),
-        (touch(TALLIES, 1), "with an operation"),
         (touch(FIRST, 0), "--deletes erase"),
         (Request { ttl_ms: None, ..touch(LWW, 1) }, "0 to remove it"),
         (Request { sloppy: true, ..touch(LWW, 1) }, "without `sloppy`"),

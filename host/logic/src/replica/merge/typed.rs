@@ -12,11 +12,10 @@ use crate::model::lineage::{self, Cutoffs};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{NewState, States, StoreError, TypeError};
+use crate::port::{NewState, States, StoreError, TypeError, validate_state};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::shadow::{Called, ShadowCollector};
-use crate::replica::validate::validate;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -178,7 +177,7 @@ impl WorkingCopy {
         };
         if let (Some(validator), Some(state), Some(_)) = (apply.validator.as_deref().copied(), &state, action.payload())
             && let Err(error) =
-                validate((ports.types, self.policy.resolver), (ports.inspectors, validator), &job.key, state)
+                validate_state((ports.types, self.policy.resolver), (ports.inspectors, validator), &job.key, state)
         {
             return WriteOutcome::NotApplied(error);
         }
