@@ -10,6 +10,11 @@ use std::time::{Duration, Instant};
 
 /// This node never fails. It gets the commands, and shows whether a process leaks.
 pub(super) const STEADY: u64 = 3;
+/// The default caches take hours to fill under this load, which would look like a leak.
+const SMALL_CACHES: &str = r#"options = { cache = "2 MiB", memtable = "512 KiB" }
+[limits]
+request_ids_max = 4096
+change_log_bytes_max = "256 KiB""#;
 /// The exit code of a node that its cluster has removed.
 const REMOVED: i32 = 7;
 /// After this time, the leader no longer tells a replaced node of its removal.
@@ -52,7 +57,8 @@ pub(super) struct World {
 
 impl World {
     pub(super) async fn start(seed: u64) -> Self {
-        let (mut cluster, mut shell) = (Cluster::of(3), Shell::new());
+        let setup = |id, usual: NodeSetup| if id == STEADY { usual.with(SMALL_CACHES) } else { usual };
+        let (mut cluster, mut shell) = (Cluster::empty().formed(3, setup), Shell::new());
         wait_latest_level(&cluster).await;
         cluster.reconfigure(1, &NodeSetup::joiner(&[STEADY]));
         cluster.reconfigure(2, &NodeSetup::joiner(&[STEADY]));
