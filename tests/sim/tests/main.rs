@@ -27,7 +27,7 @@ const TOUCHES_DIVISOR: u64 = 12;
 /// The number of runs with validators and filters is that of the other runs, divided by this number.
 const INSPECTORS_DIVISOR: u64 = 5;
 /// The number of runs with documents is that of the other runs, divided by this number.
-const DOCUMENTS_DIVISOR: u64 = 16;
+const DOCUMENTS_DIVISOR: u64 = 5;
 /// The number of runs with erasing deletes is that of the other runs, divided by this number.
 const ERASURE_DIVISOR: u64 = 5;
 /// The number of runs with damaged stores is that of the other runs, divided by this number.
