@@ -26,8 +26,15 @@ use alloc::format;
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
 /// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
 ///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
-///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`].
+///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`]; [`SECTIONS_LEVEL`];
+///   [`BACKUP_FORMAT_3_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, a backup may patch large buckets, have pages, and be made in segments.
+pub const BACKUP_FORMAT_3_LEVEL: u32 = 8;
+
+/// From this feature level on, anti-entropy compares a large bucket in sections.
+pub const SECTIONS_LEVEL: u32 = 8;
 
 /// From this feature level on, data types have puts, gets, touches, validators and conditions, and filters search
 /// arrays.

@@ -2,10 +2,11 @@
 //!
 //! A session narrows down the differences as in a Merkle tree. It compares the partition's root digest, and then the
 //! digests of its *buckets* (hash ranges). It then compares *slices* of the differing buckets ([`Sketch`]), and finally
-//! the fingerprints (hashes) of single records. The *initiator* sends the requests, and the *responder* answers.
+//! the fingerprints (hashes) of single records. A large bucket is compared in [`Section`]s. The *initiator* sends the
+//! requests, and the *responder* answers.
 
 use crate::index::digest::{BucketDigests, Range};
-use crate::model::id::{Epoch, Key};
+use crate::model::id::{Epoch, Key, Place};
 use crate::model::record::Record;
 use crate::model::version::Version;
 use alloc::vec::Vec;
@@ -111,26 +112,70 @@ pub enum SyncRefused {
     RingMismatch,
 }
 
-/// A compact summary of an owner's records in one hash bucket. Keys are hashed into 2^bits slices, each with one
-/// digest.
+/// A range of the storage keys of one bucket. Below [`crate::cluster::SECTIONS_LEVEL`], it is always the whole bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Section {
+    pub bucket: u16,
+    /// The section begins after this storage key. Empty: at the start of the bucket.
+    pub after: Bytes,
+    /// The section ends with this storage key. Empty: at the end of the bucket.
+    pub upto: Bytes,
+}
+
+impl Section {
+    #[must_use]
+    pub fn whole(bucket: u16) -> Self {
+        Self { bucket, ..Self::default() }
+    }
+
+    #[must_use]
+    pub const fn is_whole(&self) -> bool {
+        self.after.is_empty() && self.upto.is_empty()
+    }
+
+    #[must_use]
+    pub fn contains(&self, engine_key: &[u8]) -> bool {
+        let is_in_bucket = Place::of_engine_key(engine_key).is_some_and(|place| place.bucket == self.bucket);
+        is_in_bucket && *engine_key > *self.after && (self.upto.is_empty() || *engine_key <= *self.upto)
+    }
+
+    /// The part that ends with `engine_key`, and the rest.
+    #[must_use]
+    pub fn split_at(&self, engine_key: Bytes) -> (Self, Self) {
+        (Self { upto: engine_key.clone(), ..self.clone() }, Self { after: engine_key, ..self.clone() })
+    }
+
+    const fn bytes(&self) -> usize {
+        4 + self.after.len() + self.upto.len()
+    }
+}
+
+/// A compact summary of an owner's records in one section. Keys are hashed into 2^bits slices, each with one digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sketch {
-    pub bucket: u16,
-    /// The digests that let anti-entropy narrow down a difference within a hash bucket, one per sub-range (*slice*).
-    /// Each is the wrapping sum of the hashes of that slice's records.
+    pub section: Section,
     pub bits: u8,
-    /// One digest for each slice of the bucket: the wrapping sum of the hashes of the slice's records.
+    /// One digest for each slice: the wrapping sum of the hashes of the slice's records.
     pub digests: Vec<u64>,
 }
 
-/// Anti-entropy divides a hash bucket into at most 2^12 slices. Their digests then take 32 KiB.
+impl Sketch {
+    /// The approximate encoded size, in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.section.bytes() + 8 * self.digests.len()
+    }
+}
+
+/// Anti-entropy divides a section into at most 2^12 slices. Their digests then take 32 KiB.
 pub const SLICE_BITS_MAX: u8 = 12;
 
 /// The hashes of an owner's records in one hash bucket, for anti-entropy. The bucket is divided into smaller hash
 /// ranges (slices). The list covers only the slices in which the two owners differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
-    pub bucket: u16,
+    /// The section of the sketch. If the owner has far more records there, only its first part, with all slices.
+    pub section: Section,
     /// The hash bucket is divided into 2^`bits` slices, as the anti-entropy request specified.
     pub bits: u8,
     /// The indexes of the sub-ranges (*slices*) of this anti-entropy hash bucket in which the two owners' digests
@@ -143,15 +188,25 @@ pub struct List {
     pub more: bool,
 }
 
-/// A set of records in one hash bucket, each identified by a 64-bit fingerprint.
+impl List {
+    /// The approximate encoded size, in bytes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        2 + self.section.bytes() + 2 * self.slices.len() + 8 * self.prints.len()
+    }
+}
+
+/// A set of records in one section, each identified by a 64-bit fingerprint.
 ///
 /// A fingerprint is a hash of the anti-entropy session's seed, the key and the record's digest. 32 bits are not enough:
 /// in a transfer of two million records, collisions would occasionally hide a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prints {
-    pub bucket: u16,
+    pub section: Section,
     /// The hashes of the records, in ascending order.
     pub prints: Vec<u64>,
+    /// Whether the set has all records of the section instead. Only for a section that is not a whole bucket.
+    pub has_all: bool,
 }
 
 /// A local read for an anti-entropy session. [`crate::replica::sync`] executes it.
@@ -159,11 +214,12 @@ pub struct Prints {
 pub enum Work {
     /// A request for the in-memory digest of each hash bucket of a partition.
     Digests(Range),
-    /// Divide each given hash bucket into slices, and compute one digest per slice. Stop when the digests fill one
-    /// message.
-    Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
-    /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
-    List { range: Range, nonce: u64, sketches: Vec<Sketch> },
+    /// Divide each section into slices, and compute one digest per slice. Stop when the digests fill one message. With
+    /// `splits`, a large section becomes several.
+    Sketch { range: Range, nonce: u64, sections: Vec<Section>, splits: bool },
+    /// List the hashes of the local records in those slices whose digests differ from the peer's. With `splits`, list
+    /// only the first part of a section that is far larger here.
+    List { range: Range, nonce: u64, sketches: Vec<Sketch>, splits: bool },
     /// Compare the peer's record hashes with the local records, to find what either node lacks. If `after` is set, find
     /// only what the peer lacks after that storage key, as a handover needs.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
@@ -183,21 +239,32 @@ pub enum Work {
 pub enum Found {
     /// The digest of each hash bucket of a partition. `None`: this node has no digests for the requested epoch.
     Digests(Option<BucketDigests>),
-    /// Finer digests of the requested hash buckets: each bucket is split by hash into slices, with one digest per
-    /// slice. Covers as many buckets as fit into one message, and always at least one.
-    Sketches(Vec<Sketch>),
+    /// At least one sketch, and the sections that no longer fit. The job has read `read_bytes` of records.
+    Sketches { sketches: Vec<Sketch>, rest: Vec<Section>, read_bytes: usize },
     /// The hashes of the local records, to send to the peer as [`SyncAnswer::Lists`]. They cover only the slices (parts
     /// of hash buckets) in which this node and the peer differ.
     Lists { lists: Vec<List>, covered: u32 },
     /// The result of comparing records with a peer. `records` are missing on the peer, and `wants` identifies the
     /// records missing on this node. If `more` is set, the comparison continues after the storage key `next`.
-    Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes },
+    Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes, read_bytes: usize },
     /// The records to send to the peer, as [`SyncAnswer::Records`].
     Records { records: Vec<(Key, Record)>, more: bool, next: Bytes },
     /// The read has failed at this damaged record, which scrub must repair first.
     Damaged(Key),
     /// The store failed to read, or the peer sent malformed digests.
     Failed,
+}
+
+impl Found {
+    /// The bytes that the initiator has read and will not send. They count against its rate limit too.
+    #[must_use]
+    pub fn unsent_bytes(&self) -> usize {
+        match self {
+            Self::Sketches { read_bytes, .. } => *read_bytes,
+            Self::Differences { records, read_bytes, .. } => read_bytes.saturating_sub(records_bytes(records)),
+            Self::Digests(_) | Self::Lists { .. } | Self::Records { .. } | Self::Damaged(_) | Self::Failed => 0,
+        }
+    }
 }
 
 /// The approximate size of a record and its key in a message, in bytes.
@@ -229,9 +296,10 @@ impl SyncAsk {
     pub fn bytes(&self) -> usize {
         24 + match self {
             Self::Root { .. } => 24,
-            Self::Sketches { sketches, .. } => sketches.iter().map(|sketch| 4 + 8 * sketch.digests.len()).sum(),
+            Self::Sketches { sketches, .. } => sketches.iter().map(Sketch::bytes).sum(),
             Self::Repair { records, wants, after, .. } => {
-                after.len() + records_bytes(records) + wants.iter().map(|want| 4 + 8 * want.prints.len()).sum::<usize>()
+                let wants = wants.iter().map(|want| want.section.bytes() + 8 * want.prints.len());
+                after.len() + records_bytes(records) + wants.sum::<usize>()
             }
             Self::Pull { buckets, after, .. } => 2 * buckets.len() + after.len(),
         }
@@ -245,9 +313,7 @@ impl SyncAnswer {
         24 + match self {
             Self::Same | Self::Drift | Self::Refused(_) => 0,
             Self::Digests(digests) => 8 * digests.len(),
-            Self::Lists { lists, .. } => {
-                lists.iter().map(|list| 6 + 2 * list.slices.len() + 8 * list.prints.len()).sum()
-            }
+            Self::Lists { lists, .. } => lists.iter().map(List::bytes).sum(),
             Self::Records { records, next, .. } => records_bytes(records) + next.len(),
         }
     }

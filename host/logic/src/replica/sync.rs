@@ -4,9 +4,11 @@
 //! writing. A [`Session`] is the initiator's state machine for one [`Range`], and does no I/O:
 //!
 //! 1. *Root.* If the root digests are equal, the session ends after one small message each way, and no record is read.
-//!    Otherwise the peer returns the digests of all buckets (8 KiB).
+//!    Otherwise the peer returns the digests of all buckets (8 KiB). While clients write, the initiator asks up to
+//!    three times, so that writes in flight cost no reads.
 //! 2. *Sketches.* The initiator reads the buckets that differ, and sends the digests of slices of about [`SLICE_KEYS`]
-//!    keys. For the slices that differ, the peer lists an 8-byte fingerprint of each record.
+//!    keys. For the slices that differ, the peer lists an 8-byte fingerprint of each record. A large bucket is split
+//!    into sections by key, so each owner reads it once, and only the sections that differ a second time.
 //! 3. *Repair.* The initiator sends its records that are not listed, and requests the listed records that it lacks. The
 //!    peer merges what it receives. It returns the requested records, and those that differ from the received ones
 //!    after the merge.
@@ -30,19 +32,26 @@
 #[cfg(test)]
 mod tests;
 mod bulk;
+mod scan;
+mod sketches;
+mod suspects;
 mod work;
 
 pub use bulk::CopyCursor;
-pub use work::{SLICE_KEYS, found};
+pub use sketches::SLICE_KEYS;
+pub use work::found;
 
 use crate::index::digest::{Age, BucketDigests, Range, root};
-use crate::model::id::{Key, Place};
+use crate::model::id::Key;
 use crate::model::record::Record;
-use crate::protocol::exchange::{Found, List, Prints, SLICE_BITS_MAX, SyncAnswer, SyncAsk, SyncRefused, Work};
+use crate::protocol::exchange::{
+    Found, List, Prints, SLICE_BITS_MAX, Section, Sketch, SyncAnswer, SyncAsk, SyncRefused, Work,
+};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bulk::{Bulk, PAGE_BUCKETS, TransferDirection};
 use bytes::Bytes;
+use suspects::Suspects;
 
 /// The next action that the caller must perform to drive an anti-entropy [`Session`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -53,6 +62,8 @@ pub enum SyncAction {
     Work(Work),
     /// Merge these records into the local store, then call [`Session::merged`].
     Merge(Vec<(Key, Record)>),
+    /// Give the writes in flight a moment to arrive, then do this work.
+    Pause(Work),
     /// The session has ended.
     Done(End),
 }
@@ -114,17 +125,24 @@ pub struct Session {
     steps_max: u32,
     /// This node's anti-entropy digests, one per hash bucket. They are kept while the peer compares the root digests.
     local_digests: BucketDigests,
-    /// The hash buckets that differ and have records on both owners. Anti-entropy splits each into slices, and compares
-    /// the slices' digests.
-    plan: VecDeque<u16>,
+    suspects: Suspects,
+    /// How many more times the session may ask for the digests before it reads a bucket.
+    rechecks: u8,
+    /// Whether the peer understands sections that are not whole buckets.
+    splits: bool,
+    /// The section that the session compares, or at which an earlier one was interrupted.
+    position: Option<Section>,
+    /// The requests that have only walked on through a large bucket, or repeated the first one. They don't count
+    /// against `steps_max`, because the next session would need them again.
+    free_steps: u32,
+    /// The sections that may differ, of buckets that have records on both owners.
+    plan: VecDeque<Section>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
     /// Where the copy that precedes the comparison goes on. `None` if there is no copy, or it has ended.
     copy: Option<CopyCursor>,
     /// Whether the session may still begin a copy, if it finds that this node lacks most of a large bucket.
     may_copy: bool,
-    /// The hash buckets that the two owners are comparing in the current round trip.
-    page: Vec<u16>,
     /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
     /// sent all records that the peer lacks in that bucket.
     lists: Vec<List>,
@@ -168,6 +186,8 @@ const ATTEMPTS_MAX: u8 = 4;
 /// The maximum number of failed merges in a row before an anti-entropy session gives up. A merge fails if the local
 /// disk refuses every record in the peer's answer.
 const FAILED_MERGES_MAX: u32 = 16;
+/// How often a session beside writes asks for the digests again.
+const RECHECKS: u8 = 2;
 
 impl Session {
     /// Starts an anti-entropy session for `range`. `plugin_hash` identifies the resolvers of the compared keyspaces.
@@ -180,11 +200,15 @@ impl Session {
             nonce,
             steps_max,
             local_digests: Vec::new(),
+            suspects: Suspects::default(),
+            rechecks: 0,
+            splits: false,
+            position: None,
+            free_steps: 0,
             plan: VecDeque::new(),
             bulk: Bulk::default(),
             copy: None,
             may_copy: false,
-            page: Vec::new(),
             lists: Vec::new(),
             sent_upto: None,
             wants: Vec::new(),
@@ -216,6 +240,25 @@ impl Session {
     #[must_use]
     pub fn copying(self, cursor: Option<CopyCursor>) -> Self {
         Self { may_copy: cursor.is_none(), copy: cursor, ..self }
+    }
+
+    /// Lets the session split large buckets. It begins at the [`Self::position`] of an `earlier` session, so that
+    /// sessions which are always interrupted still reach each record.
+    #[must_use]
+    pub fn splitting(self, earlier: Option<Section>) -> Self {
+        Self { splits: true, position: earlier, ..self }
+    }
+
+    /// Makes the session ask for the digests again before it reads a bucket, because clients write to the partition.
+    #[must_use]
+    pub fn beside_writes(self) -> Self {
+        Self { rechecks: RECHECKS, ..self }
+    }
+
+    /// Where the session is, if that is within a large bucket.
+    #[must_use]
+    pub fn position(&self) -> Option<Section> {
+        self.position.clone().filter(|section| !section.after.is_empty())
     }
 
     /// Where a later session continues an unfinished copy. It may skip records, which the comparison then finds.
@@ -262,12 +305,13 @@ impl Session {
             // Only records that the new owner failed to store make a move incomplete. Failures on the previous owner
             // must not block the move: its disk may stay full until the move ends.
             let lacking = if self.push_only { self.missed } else { self.refused };
+            self.position = None;
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
         // An anti-entropy session may send at most `steps_max` requests. End it if fewer than two remain: finding
         // differences takes one request, and repairing them takes another.
-        if !self.push_only && self.stats.steps + 2 > self.steps_max {
+        if !self.push_only && self.stats.steps + 2 > self.steps_max.saturating_add(self.free_steps) {
             return SyncAction::Done(End::StepLimit);
         }
         if !self.wants.is_empty() {
@@ -282,9 +326,9 @@ impl Session {
             });
         }
         if !self.plan.is_empty() {
-            let buckets: Vec<u16> = self.plan.drain(..self.plan.len().min(PAGE_BUCKETS)).collect();
-            self.page.clone_from(&buckets);
-            return SyncAction::Work(Work::Sketch { range, nonce, buckets });
+            self.position = self.plan.front().cloned();
+            let sections = self.plan.drain(..self.plan.len().min(PAGE_BUCKETS)).collect();
+            return SyncAction::Work(Work::Sketch { range, nonce, sections, splits: self.splits });
         }
         let after = self.bulk.after.clone();
         match bulk {
@@ -305,15 +349,11 @@ impl Session {
                 self.local_digests = digests;
                 self.ask(SyncAsk::Root { range, plugin: plugin_hash, root })
             }
-            Found::Sketches(sketches) => {
-                // The size limit may have left some hash buckets out of this request. Put those buckets at the front of
-                // the queue.
-                for bucket in self.page.iter().skip(sketches.len().max(1)).rev() {
-                    self.plan.push_front(*bucket);
-                }
+            Found::Sketches { sketches, rest, .. } => {
+                self.plan_first(rest);
                 self.ask(SyncAsk::Sketches { range, nonce, sketches })
             }
-            Found::Differences { records, wants, more, next } => {
+            Found::Differences { records, wants, more, next, .. } => {
                 self.wants.extend(wants);
                 self.advance_lists(more, next);
                 if records.is_empty() {
@@ -346,30 +386,16 @@ impl Session {
             (SyncAsk::Root { .. }, SyncAnswer::Digests(theirs)) if theirs.len() == self.local_digests.len() => {
                 match self.copy.clone() {
                     Some(cursor) => self.plan_copy(&theirs, cursor),
-                    None => self.plan_for(&theirs),
+                    None if self.suspects.narrow(&self.local_digests, &theirs) && self.rechecks > 0 => {
+                        (self.rechecks, self.free_steps) = (self.rechecks - 1, self.free_steps + 1);
+                        return SyncAction::Pause(Work::Digests(self.range));
+                    }
+                    None => self.plan_suspects(),
                 }
                 self.next()
             }
             (SyncAsk::Sketches { sketches, .. }, SyncAnswer::Lists { lists, covered }) => {
-                // The peer's fingerprint lists must be for the requested buckets, in order and without duplicates.
-                let mut asked = sketches.iter();
-                if !lists.iter().all(|list| asked.any(|s| s.bucket == list.bucket && s.bits == list.bits)) {
-                    return SyncAction::Done(End::InvalidAnswer);
-                }
-                let covered = (covered as usize).clamp(1, sketches.len().max(1));
-                for sketch in sketches.iter().skip(covered).rev() {
-                    self.plan.push_front(sketch.bucket);
-                }
-                if self.push_only {
-                    self.plan_handover(lists);
-                } else if let Some(list) = lists.iter().find(|list| self.may_copy && lacks_most(list)) {
-                    return self.begin_copy(list.bucket);
-                } else {
-                    requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.bucket));
-                    self.lists = lists;
-                    self.sent_upto = None;
-                }
-                self.next()
+                self.listed(sketches, lists, covered as usize)
             }
             (SyncAsk::Repair { wants, .. }, SyncAnswer::Records { records, more, next, refused }) => {
                 self.missed += refused as usize;
@@ -384,18 +410,59 @@ impl Session {
         }
     }
 
-    fn plan_for(&mut self, theirs: &[u64]) {
-        for (bucket, (mine, theirs)) in (0..).zip(self.local_digests.iter().zip(theirs)) {
-            match (*mine as u64, *theirs) {
-                (mine, theirs) if mine == theirs => continue,
+    fn plan_suspects(&mut self) {
+        for (bucket, digests) in self.suspects.take() {
+            match digests {
                 (0, _) if self.push_only => continue,
                 (0, _) => self.bulk.pull.push_back(bucket),
                 (_, 0) => self.bulk.push.push_back(bucket),
-                _ => self.plan.push_back(bucket),
+                _ => self.plan.push_back(Section::whole(bucket)),
             }
             self.stats.buckets += 1;
         }
         self.local_digests = Vec::new();
+        if let Some(Section { bucket, after, .. }) = self.position()
+            && let Some(at) = self.plan.iter().position(|section| section.bucket == bucket)
+        {
+            self.plan.rotate_left(at);
+            let (head, tail) = Section::whole(bucket).split_at(after);
+            self.plan[0] = tail;
+            self.plan.push_back(head);
+        }
+    }
+
+    fn plan_first(&mut self, sections: Vec<Section>) {
+        sections.into_iter().rev().for_each(|section| self.plan.push_front(section));
+    }
+
+    /// Handles the peer's `lists` for the first `covered` of the `sketches`.
+    fn listed(&mut self, sketches: &[Sketch], lists: Vec<List>, covered: usize) -> SyncAction {
+        let (mut asked, mut left, mut sparse) = (sketches.iter(), Vec::new(), None);
+        for list in &lists {
+            // The lists must be for the requested sections, in order and without duplicates.
+            let Section { bucket, after, upto } = &list.section;
+            let sketch = asked.find(|sketch| sketch.section.bucket == *bucket && sketch.section.after == after);
+            let fits = |Sketch { section, bits, .. }: &&Sketch| {
+                *bits == list.bits && (section.upto == upto || section.contains(upto))
+            };
+            let Some(Sketch { section, .. }) = sketch.filter(fits) else { return SyncAction::Done(End::InvalidAnswer) };
+            let is_cut = section.upto != upto;
+            left.extend(is_cut.then(|| section.split_at(upto.clone()).1));
+            sparse = sparse.or((is_cut && section.is_whole() || lacks_most(list)).then_some(*bucket));
+        }
+        self.free_steps += u32::from(sketches.first().is_some_and(|sketch| !sketch.section.after.is_empty()));
+        left.extend(sketches.iter().skip(covered.max(1)).map(|sketch| sketch.section.clone()));
+        self.plan_first(left);
+        if self.push_only {
+            self.plan_handover(lists);
+        } else if let Some(bucket) = sparse.filter(|_| self.may_copy) {
+            return self.begin_copy(bucket);
+        } else {
+            requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.section.clone()));
+            self.lists = lists;
+            self.sent_upto = None;
+        }
+        self.next()
     }
 
     fn plan_copy(&mut self, theirs: &[u64], CopyCursor { bucket: first, after }: CopyCursor) {
@@ -418,11 +485,11 @@ impl Session {
     /// A list that was cut off at the message size limit is requested again. If even the first list was cut off, it can
     /// never fit, so its whole bucket is sent instead.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
-        if let Some(List { more: true, bucket, .. }) = lists.first() {
-            self.bulk.add(TransferDirection::Push, *bucket);
+        if let Some(List { more: true, section, .. }) = lists.first() {
+            self.bulk.add(TransferDirection::Push, section.bucket);
             lists.remove(0);
         }
-        requeue(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.bucket));
+        requeue(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.section));
         self.lists = lists;
         self.sent_upto = Some(Bytes::new());
     }
@@ -430,8 +497,7 @@ impl Session {
     /// Notes that the records up to the storage key `next` are sent, and drops the peer's fingerprints for the finished
     /// buckets.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
-        let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
-        let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
+        let at = self.lists.iter().position(|list| more && list.section.contains(&next));
         self.lists.drain(..at.unwrap_or(self.lists.len()));
         self.sent_upto = Some(next);
     }
@@ -458,37 +524,38 @@ impl Session {
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
-            work::print(self.nonce, &engine_key, record).1
+            scan::print(self.nonce, &engine_key, record).1
         };
         let there: BTreeSet<u64> = records.iter().map(print).collect();
         for want in self.wants.iter_mut().take(asked) {
             want.prints.retain(|print| !there.contains(print));
         }
         self.truncated |= more && next == self.received_upto;
-        let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
-        let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
+        let at = self.wants.iter().take(asked).position(|want| want.section.contains(&next)).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
         // Some requested records did not arrive, for example because they changed on the peer. Normally the next
         // session repairs them. Retry now if the partition is moving, or if the peer's answer ran out of room.
-        let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
+        let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.section);
         if self.range.age == Age::Any || self.truncated {
-            for bucket in replaced.collect::<Vec<u16>>() {
-                self.compare_again(bucket);
+            for section in replaced.collect::<Vec<_>>() {
+                self.compare_again(section);
             }
         }
         self.received_upto = if more { next } else { Bytes::new() };
     }
 
-    /// Queues a hash bucket so that anti-entropy compares it with the peer again. A frequently written record may
-    /// change each time before this node fetches it. So after [`ATTEMPTS_MAX`] attempts, this node fetches the whole
-    /// bucket instead.
-    fn compare_again(&mut self, bucket: u16) {
-        let times = self.replaced.entry(bucket).or_default();
-        *times += 1;
+    /// Queues a section for another comparison. A frequently written record may change each time before this node
+    /// fetches it. So after [`ATTEMPTS_MAX`] attempts in its bucket, this node fetches the whole section instead.
+    fn compare_again(&mut self, section: Section) {
+        let times = self.replaced.entry(section.bucket).or_default();
+        *times = times.saturating_add(1);
         if *times < ATTEMPTS_MAX {
-            return requeue(&mut self.plan, core::iter::once(bucket));
+            requeue(&mut self.plan, core::iter::once(section));
+        } else if section.is_whole() {
+            self.bulk.add(TransferDirection::Pull, section.bucket);
+        } else {
+            self.wants.push(Prints { section, prints: Vec::new(), has_all: true });
         }
-        self.bulk.add(TransferDirection::Pull, bucket);
     }
 
     fn take(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
@@ -512,17 +579,17 @@ impl Session {
     }
 }
 
-/// Whether the peer's list shows that a copy of its bucket costs less than a comparison. A list that was cut off at the
-/// message size limit needs further rounds, and each reads the whole bucket on both owners.
+/// Whether the list of a peer that splits no buckets shows that a copy costs less than a comparison. A list that was
+/// cut off at the message size limit needs further rounds, and each reads the whole bucket on both owners.
 fn lacks_most(list: &List) -> bool {
     list.more && list.bits < SLICE_BITS_MAX && list.prints.len() >= SPARSE_SLICE_PRINTS * list.slices.len().max(1)
 }
 
-/// Appends hash buckets to the queue `plan`, skipping buckets that are already queued.
-fn requeue(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
-    for bucket in buckets {
-        if !plan.contains(&bucket) {
-            plan.push_back(bucket);
+/// Appends sections to the queue `plan`, skipping those that are already queued.
+fn requeue(plan: &mut VecDeque<Section>, sections: impl Iterator<Item = Section>) {
+    for section in sections {
+        if !plan.contains(&section) {
+            plan.push_back(section);
         }
     }
 }

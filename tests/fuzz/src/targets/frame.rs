@@ -13,7 +13,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::exchange::{List, Prints, Sketch, SyncAnswer, SyncAsk, SyncRefused};
+use mks_logic::protocol::exchange::{List, Prints, Section, Sketch, SyncAnswer, SyncAsk, SyncRefused};
 use mks_logic::protocol::message::{
     Message, OfferBase, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome,
 };
@@ -163,8 +163,9 @@ fn asks() -> impl Iterator<Item = SyncAsk> {
         closed: Epoch(0),
     };
     let bucket = key("a").place(4).bucket;
-    let sketches = vec![Sketch { bucket, bits: 1, digests: vec![7, 0] }];
-    let wants = vec![Prints { bucket, prints: vec![1, 1, u64::MAX] }];
+    let section = Section { bucket, after: "a".into(), upto: "b".into() };
+    let sketches = vec![Sketch { section: Section::whole(bucket), bits: 1, digests: vec![7, 0] }];
+    let wants = vec![Prints { section, prints: vec![1, 1, u64::MAX], has_all: false }];
     [
         SyncAsk::Root { range: range(Age::Closed), plugin: 1, root: u128::MAX - 1 },
         SyncAsk::Sketches { range: range(Age::Previous), nonce: 1, sketches },
@@ -183,7 +184,7 @@ fn asks() -> impl Iterator<Item = SyncAsk> {
 fn answers() -> impl Iterator<Item = SyncAnswer> {
     let mut digests = vec![0; BUCKETS as usize];
     digests[5] = 3;
-    let list = List { bucket: 3, bits: 12, slices: vec![0, 4_095], prints: vec![2, 3], more: true };
+    let list = List { section: Section::whole(3), bits: 12, slices: vec![0, 4_095], prints: vec![2, 3], more: true };
     [
         SyncAnswer::Same,
         SyncAnswer::Drift,

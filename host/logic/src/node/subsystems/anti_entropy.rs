@@ -32,7 +32,7 @@ use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
 use crate::port::{Resolve, ResolverHash};
-use crate::protocol::exchange::SyncAsk;
+use crate::protocol::exchange::{Section, SyncAsk, Work};
 use crate::protocol::message::Tag;
 use crate::replica::sync::{CopyCursor, Session};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -112,6 +112,8 @@ struct RemainingWork {
 enum WaitingFor {
     /// Anti-entropy waits for the local disk. `Disk(0)` waits for one read, and any other `Disk(n)` for `n` writes.
     Disk(usize),
+    /// Anti-entropy waits until this time for writes in flight, and then starts this read.
+    Writes(MonoUs, Work),
     /// Anti-entropy waits until the rate limit allows sending this request.
     Budget(SyncAsk),
     /// Anti-entropy waits for the other owner's response to this request.
@@ -152,6 +154,8 @@ pub(crate) struct AntiEntropy {
     served: BTreeMap<Tag, ServedRequest>,
     budget: Budget,
     window: Window,
+    /// Where comparisons were interrupted within a large bucket.
+    interrupted: BTreeMap<Pair, Section>,
     /// When each partition last received a client write.
     last_write: BTreeMap<PartitionId, MonoUs>,
     stats: SyncStats,
@@ -171,6 +175,16 @@ impl AntiEntropy {
     /// epoch for `sync_quiet_ms`.
     pub(crate) fn note_write(&mut self, now: MonoUs, partition: PartitionId) {
         self.last_write.insert(partition, now);
+    }
+
+    /// Forgets the wait that an earlier rate has caused.
+    pub(crate) fn reset_budget(&mut self) {
+        self.budget = Budget::default();
+    }
+
+    fn has_recent_write(&self, cx: &NodeContext<'_>, partition: PartitionId) -> bool {
+        let quiet_us = cx.view.limits.sync_quiet_ms * 1_000;
+        self.last_write.get(&partition).is_some_and(|at| at + quiet_us > cx.now.mono_us)
     }
 
     /// Whether this node is comparing the given partition with the given owner.
@@ -288,6 +302,7 @@ impl Subsystem for AntiEntropy {
         self.due.retain(|(_, pair)| pairs.contains_key(pair));
         self.missing.retain(|pair| pairs.contains_key(pair));
         self.demands.retain(|pair| pairs.contains_key(pair));
+        self.interrupted.retain(|pair, _| pairs.contains_key(pair));
         let of = |partition: PartitionId| (partition, NodeId(0))..=(partition, NodeId(u64::MAX));
         self.last_write.retain(|partition, _| pairs.range(of(*partition)).next().is_some());
         let known: BTreeSet<Pair> = self.pairs.keys().copied().collect();

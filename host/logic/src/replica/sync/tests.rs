@@ -1,5 +1,7 @@
 //! Tests of anti-entropy sessions between two in-memory stores, without nodes or a network.
 
+mod sections;
+
 use super::*;
 use crate::index::digest::{Age, root};
 use crate::model::id::{Epoch, KeyspaceId, PartitionId};
@@ -56,11 +58,15 @@ fn merge(disk: &Disk, records: Vec<(Key, Record)>) {
 
 /// Computes the peer's answer to a request.
 fn answer(disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> SyncAnswer {
+    answer_if_splitting(false, disk, ask, plugin_hash, bytes_max)
+}
+
+fn answer_if_splitting(splits: bool, disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> SyncAnswer {
     let found = |work: &Work| found(disk.ports(&FakeResolver::Work), work, bytes_max);
     let (work, mine) = match ask.clone() {
         SyncAsk::Root { plugin: theirs, .. } if theirs != plugin_hash => return SyncAnswer::Drift,
         SyncAsk::Root { range, root, .. } => (Work::Digests(range), root),
-        SyncAsk::Sketches { range, nonce, sketches } => (Work::List { range, nonce, sketches }, 0),
+        SyncAsk::Sketches { range, nonce, sketches } => (Work::List { range, nonce, sketches, splits }, 0),
         SyncAsk::Pull { range, buckets, after } => (Work::Page { range, buckets, after, whole: false }, 0),
         SyncAsk::Repair { range, nonce, records, wants, after } => {
             let sent = records.iter().map(|(key, record)| (key.clone(), record.digest())).collect();
@@ -112,13 +118,15 @@ fn drive(
 ) -> Option<(End, SessionStats)> {
     loop {
         action = match action {
-            SyncAction::Work(work) => session.found(found(a.ports(&FakeResolver::Work), &work, bytes_max)),
+            SyncAction::Work(work) | SyncAction::Pause(work) => {
+                session.found(found(a.ports(&FakeResolver::Work), &work, bytes_max))
+            }
             SyncAction::Ask(ask) => {
                 if !meanwhile(session.stats().steps) {
                     return None;
                 }
                 assert!(ask.bytes() < 3 * bytes_max.max(MESSAGE_BYTES), "{} bytes", ask.bytes());
-                let answer = answer(b, &ask, PLUGIN_HASH, bytes_max);
+                let answer = answer_if_splitting(session.splits, b, &ask, PLUGIN_HASH, bytes_max);
                 assert!(answer.bytes() < 3 * bytes_max.max(MESSAGE_BYTES), "{} bytes", answer.bytes());
                 session.answered(&ask, answer)
             }
@@ -358,7 +366,9 @@ fn a_session_gives_up_if_the_local_disk_stores_nothing() {
     write(&disk, &keys.iter().map(|key| job_of(key, 0, 1, 2)).collect::<Vec<_>>());
     let end = loop {
         action = match action {
-            SyncAction::Work(work) => session.found(found(disk.ports(&FakeResolver::Work), &work, 5_000)),
+            SyncAction::Work(work) | SyncAction::Pause(work) => {
+                session.found(found(disk.ports(&FakeResolver::Work), &work, 5_000))
+            }
             SyncAction::Ask(ask) => session.answered(&ask, answer(&full, &ask, PLUGIN_HASH, 5_000)),
             SyncAction::Merge(records) => {
                 answers += 1;
@@ -379,7 +389,9 @@ fn an_owner_with_a_full_disk_still_sends_its_newer_records() {
     let (mut session, mut action) = Session::new(range(Age::Closed), PLUGIN_HASH, 1, 1_000, PARTITION_BITS);
     loop {
         action = match action {
-            SyncAction::Work(work) => session.found(found(a.ports(&FakeResolver::Work), &work, 5_000)),
+            SyncAction::Work(work) | SyncAction::Pause(work) => {
+                session.found(found(a.ports(&FakeResolver::Work), &work, 5_000))
+            }
             SyncAction::Ask(SyncAsk::Repair { range, nonce, records, wants, after }) => {
                 let refused = records.len() as u32;
                 let sent = records.iter().map(|(key, record)| (key.clone(), record.digest())).collect();
@@ -412,7 +424,9 @@ fn a_fetch_succeeds_even_if_the_previous_owner_refuses_records() {
     let mut refusals = 0;
     let end = loop {
         action = match action {
-            SyncAction::Work(work) => session.found(found(new_owner.ports(&FakeResolver::Work), &work, MESSAGE_BYTES)),
+            SyncAction::Work(work) | SyncAction::Pause(work) => {
+                session.found(found(new_owner.ports(&FakeResolver::Work), &work, MESSAGE_BYTES))
+            }
             SyncAction::Ask(ask) => {
                 let mut answer = answer(&full, &ask, PLUGIN_HASH, MESSAGE_BYTES);
                 if let (SyncAsk::Repair { records, .. }, SyncAnswer::Records { refused, .. }) = (&ask, &mut answer) {
@@ -538,7 +552,7 @@ proptest! {
         let (mut session, _) = Session::new(range(Age::Closed), PLUGIN_HASH, 1, 100, PARTITION_BITS);
         let zeroed = Found::Digests(Some(crate::index::digest::zeroed()));
         let SyncAction::Ask(root) = session.found(zeroed) else { panic!() };
-        let list = List { bucket, bits, slices: vec![0], prints, more: true };
+        let list = List { section: Section::whole(bucket), bits, slices: vec![0], prints, more: true };
         let action = session.answered(&root, SyncAnswer::Lists { lists: vec![list], covered });
         prop_assert_eq!(action, SyncAction::Done(End::InvalidAnswer));
         prop_assert_eq!(session.answered(&root, SyncAnswer::Digests(vec![1; 3])), SyncAction::Done(End::InvalidAnswer));

@@ -9,8 +9,18 @@ use crate::replica::sync::{End, Session};
 use alloc::vec::Vec;
 
 impl AntiEntropy {
+    /// Removes a comparison, and notes where the next one should begin.
+    fn take_running(&mut self, tag: Tag) -> Option<Comparison> {
+        let running = self.running.remove(&tag)?;
+        match running.session.position() {
+            Some(position) => self.interrupted.insert(running.pair, position),
+            None => self.interrupted.remove(&running.pair),
+        };
+        Some(running)
+    }
+
     pub(super) fn finish(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, tag: Tag, end: End) {
-        let Some(mut running) = self.running.remove(&tag) else { return };
+        let Some(mut running) = self.take_running(tag) else { return };
         let tally = running.session.stats();
         let stats = &mut self.stats;
         stats.bytes += tally.bytes;
@@ -95,7 +105,7 @@ impl AntiEntropy {
 
     /// Aborts a comparison that no other subsystem waits for. An on-demand one restarts at once, and any other later.
     pub(super) fn restart(&mut self, cx: &mut NodeContext<'_>, tag: Tag) {
-        let Some(running) = self.running.remove(&tag) else { return };
+        let Some(running) = self.take_running(tag) else { return };
         self.end_missed_write_repair(cx.view, cx.now.mono_us, running.pair, false);
         match running.remaining.demanded {
             Some(retries) => self.demands.push(running.pair, retries),
@@ -104,7 +114,7 @@ impl AntiEntropy {
     }
 
     fn abort(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, tag: Tag) {
-        if let Some(running) = self.running.remove(&tag) {
+        if let Some(running) = self.take_running(tag) {
             if let Some(purpose) = running.purpose {
                 Self::report_end(cx, neighbors, running.pair, purpose, None, &running.session);
                 return;

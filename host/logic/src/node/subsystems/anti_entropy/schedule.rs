@@ -1,6 +1,7 @@
 //! Schedules the tasks of anti-entropy.
 
 use super::{AntiEntropy, IN_PROGRESS, RETRIES_MAX, SyncNeighbors, WaitingFor};
+use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
@@ -14,8 +15,8 @@ const LATE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) enum Task {
-    /// Send a request that the rate limit has delayed.
-    SendRequest(Tag),
+    /// Continue a comparison that has waited for the rate limit, or for writes in flight.
+    Continue(Tag),
     /// Note that the answer to a request is late.
     MarkLate(Tag),
     /// Abort an anti-entropy comparison that has timed out.
@@ -35,7 +36,8 @@ impl AntiEntropy {
         let within_budget = self.budget.ready_at(view.limits.sync_bytes_per_second);
         let late_before_deadline_us = (view.limits.sync_answer_ms * 1_000).saturating_sub(LATE_US);
         let running = self.running.iter().map(move |(tag, running)| match running.waits {
-            WaitingFor::Budget(_) => Due { at: within_budget, task: Task::SendRequest(*tag) },
+            WaitingFor::Budget(_) => Due { at: within_budget, task: Task::Continue(*tag) },
+            WaitingFor::Writes(at, _) => Due { at, task: Task::Continue(*tag) },
             WaitingFor::Answer(_) if !running.is_late => {
                 Due { at: running.deadline.saturating_sub(late_before_deadline_us), task: Task::MarkLate(*tag) }
             }
@@ -67,11 +69,13 @@ impl AntiEntropy {
 
     pub(super) fn run_task(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, task: Task) {
         match task {
-            Task::SendRequest(tag) => {
+            Task::Continue(tag) => {
                 let running = self.running.get_mut(&tag);
                 let waits = running.map(|running| core::mem::replace(&mut running.waits, WaitingFor::Disk(0)));
-                if let Some(WaitingFor::Budget(ask)) = waits {
-                    self.send_request(cx, tag, ask);
+                match waits {
+                    Some(WaitingFor::Budget(ask)) => self.send_request(cx, tag, ask),
+                    Some(WaitingFor::Writes(_, work)) => Self::start_read(cx, tag, work),
+                    _ => impossible(),
                 }
             }
             Task::MarkLate(tag) => {

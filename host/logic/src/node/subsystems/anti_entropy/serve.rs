@@ -1,7 +1,7 @@
 //! Serves the anti-entropy requests of other owners. This node keeps no state between two requests.
 
 use super::{AntiEntropy, SyncNeighbors};
-use crate::cluster::RingDigest;
+use crate::cluster::{RingDigest, SECTIONS_LEVEL};
 use crate::index::digest::{Age, root};
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::node::shared::context::NodeContext;
@@ -66,7 +66,9 @@ impl AntiEntropy {
         let own = cx.serial.tag();
         let (root, work) = match ask {
             SyncAsk::Root { range, root, .. } => (root, Work::Digests(range)),
-            SyncAsk::Sketches { range, nonce, sketches } => (0, Work::List { range, nonce, sketches }),
+            SyncAsk::Sketches { range, nonce, sketches } => {
+                (0, Work::List { range, nonce, sketches, splits: cx.view.state.level >= SECTIONS_LEVEL })
+            }
             SyncAsk::Pull { range, buckets, after } => {
                 let whole = range.age == Age::Any;
                 (0, Work::Page { range, buckets, after, whole })
@@ -168,7 +170,7 @@ impl AntiEntropy {
             }
             Found::Lists { lists, covered } => SyncAnswer::Lists { lists, covered },
             Found::Records { records, more, next } => SyncAnswer::Records { records, more, next, refused },
-            Found::Sketches(_) | Found::Differences { .. } | Found::Damaged(_) | Found::Failed => {
+            Found::Sketches { .. } | Found::Differences { .. } | Found::Damaged(_) | Found::Failed => {
                 SyncAnswer::Refused(SyncRefused::Store)
             }
         };

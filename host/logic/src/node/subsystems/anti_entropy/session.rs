@@ -2,11 +2,13 @@
 
 use super::window::{Exchange, long_round_trip_us};
 use super::{AntiEntropy, Comparison, RemainingWork, SyncNeighbors, WaitingFor, lacks_plugin};
+use crate::cluster::{SECTIONS_LEVEL, Tables};
 use crate::index::digest::{Age, Range};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::impossible::impossible;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
+use crate::node::shared::view::NodeView;
 use crate::node::subsystems::comparison::{Pair, SyncPurpose};
 use crate::node::subsystems::tombstone_gc::TombstoneGc;
 use crate::protocol::event::Effect;
@@ -16,6 +18,21 @@ use crate::protocol::message::{Message, Tag, WriteOutcome};
 use crate::replica::sync::{CopyCursor, Session, SyncAction};
 use alloc::collections::VecDeque;
 
+/// The pause before a comparison asks for the digests again, in microseconds. Most writes reach all owners within it.
+const RECHECK_PAUSE_US: u64 = 20_000;
+
+impl Comparison {
+    /// The rate at which this comparison's bytes are charged. It yields to clients, unless it restores a lost copy.
+    fn rate(&self, view: &NodeView) -> u64 {
+        let (state, limits, partition) = (&view.state, &view.limits, self.pair.0);
+        let lacks_owner = |tables: Tables<'_>| !tables.old.iter().all(|owner| state.has_living(*owner));
+        let restores_copy = self.purpose == Some(SyncPurpose::Fetch)
+            && (state.rebuilds.doubts(view.me, partition)
+                || state.source_tables(view.me, partition).into_iter().any(lacks_owner));
+        view.pace.rate(limits.sync_bytes_per_second, if restores_copy { 100 } else { limits.background_percent_min })
+    }
+}
+
 impl AntiEntropy {
     pub(super) fn start(&mut self, cx: &mut NodeContext<'_>, gc: &TombstoneGc, pair: Pair, demanded: Option<u8>) {
         // Postpone anti-entropy while this node lacks a resolver plugin. A comparison would only report that the
@@ -23,11 +40,8 @@ impl AntiEntropy {
         if demanded.is_none() && cx.view.state.keyspaces.values().any(|keyspace| lacks_plugin(keyspace, cx.resolve)) {
             return self.reschedule(cx, pair);
         }
-        let now = cx.now.mono_us;
-        let quiet = cx.view.limits.sync_quiet_ms * 1_000;
-        let last_write = self.last_write.get(&pair.0);
         let mut ages: VecDeque<Age> = Age::ALL.into();
-        if demanded.is_none() && last_write.is_some_and(|at| at + quiet > now) {
+        if demanded.is_none() && self.has_recent_write(cx, pair.0) {
             ages.pop_back();
         }
         self.next_age(cx, gc, pair, RemainingWork { ages, demanded, is_refused: false });
@@ -70,6 +84,9 @@ impl AntiEntropy {
         let plugins_hash = Self::plugins_hash(cx.view, cx.resolve, range.copies_min);
         let bits = cx.view.state.partition_bits;
         let (session, turn) = Session::new(range, plugins_hash, nonce, cx.view.limits.sync_steps_max, bits);
+        let session = if self.has_recent_write(cx, pair.0) { session.beside_writes() } else { session };
+        let splits = cx.view.state.level >= SECTIONS_LEVEL;
+        let session = if splits { session.splitting(self.interrupted.get(&pair).cloned()) } else { session };
         let session = match purpose {
             Some(SyncPurpose::HandOver(_)) => session.push_only(),
             Some(SyncPurpose::Fetch) => session.copying(copy),
@@ -108,6 +125,7 @@ impl AntiEntropy {
                 running.waits = WaitingFor::Disk(0);
                 Self::start_read(cx, tag, work);
             }
+            SyncAction::Pause(work) => running.waits = WaitingFor::Writes(cx.now.mono_us + RECHECK_PAUSE_US, work),
             SyncAction::Merge(records) => {
                 running.waits = WaitingFor::Disk(0);
                 let (jobs, missed) = self.merge_records(cx, neighbors, tag, range, records);
@@ -125,9 +143,8 @@ impl AntiEntropy {
     }
 
     pub(super) fn send_request(&mut self, cx: &mut NodeContext<'_>, tag: Tag, ask: SyncAsk) {
-        let rate = cx.view.pace.rate(cx.view.limits.sync_bytes_per_second, cx.view.limits.background_percent_min);
         let Some(running) = self.running.get_mut(&tag) else { return };
-        self.budget.spend(cx.now.mono_us, ask.bytes(), rate);
+        self.budget.spend(cx.now.mono_us, ask.bytes(), running.rate(cx.view));
         running.deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
         running.waits = WaitingFor::Answer(ask.clone());
         let peer = running.pair.1;
@@ -160,8 +177,7 @@ impl AntiEntropy {
         let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else {
             return impossible();
         };
-        let rate = cx.view.pace.rate(cx.view.limits.sync_bytes_per_second, cx.view.limits.background_percent_min);
-        self.budget.spend(cx.now.mono_us, answer.bytes(), rate);
+        self.budget.spend(cx.now.mono_us, answer.bytes(), running.rate(cx.view));
         let took_us = cx.now.mono_us.saturating_sub(running.answered_us);
         running.answered_us = cx.now.mono_us;
         running.is_late = false;
@@ -197,6 +213,7 @@ impl AntiEntropy {
         if self.served.contains_key(&tag) {
             self.serve_found(cx, neighbors.acceptor, tag, found);
         } else if let Some(running) = self.running.get_mut(&tag) {
+            self.budget.spend(cx.now.mono_us, found.unsent_bytes(), running.rate(cx.view));
             let turn = running.session.found(found);
             self.advance(cx, neighbors, tag, turn);
         }

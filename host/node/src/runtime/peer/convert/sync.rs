@@ -8,7 +8,7 @@ use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::model::id::{BUCKETS, Epoch, Key, PartitionId};
 use mks_logic::model::record::Record;
-use mks_logic::protocol::exchange::{List, Prints, SLICE_BITS_MAX, Sketch, SyncAnswer, SyncAsk, SyncRefused};
+use mks_logic::protocol::exchange::{List, Prints, SLICE_BITS_MAX, Section, Sketch, SyncAnswer, SyncAsk, SyncRefused};
 use mks_proto::v1 as wire;
 use mks_proto::v1::sync_answer::Answer;
 use mks_proto::v1::sync_ask::Ask;
@@ -26,15 +26,17 @@ pub(super) fn ask_to_wire(ring_digest: RingDigest, ask: SyncAsk) -> wire::SyncAs
             Ask::Root(wire::SyncRoot { code: plugin, root_high: (root >> 64) as u64, root_low: root as u64 })
         }
         SyncAsk::Sketches { nonce, sketches, .. } => {
-            let sketch = |Sketch { bucket, bits, digests }| wire::SyncSketch {
-                bucket: bucket.into(),
-                bits: bits.into(),
-                digests,
+            let sketch = |Sketch { section, bits, digests }| {
+                let (bucket, bounds) = section_to_wire(section);
+                wire::SyncSketch { bucket, bits: bits.into(), digests, bounds }
             };
             Ask::Sketches(wire::SyncSketches { nonce, sketches: sketches.into_iter().map(sketch).collect() })
         }
         SyncAsk::Repair { nonce, records, wants, after, .. } => {
-            let want = |Prints { bucket, prints }| wire::SyncPrints { bucket: bucket.into(), prints };
+            let want = |Prints { section, prints, has_all }| {
+                let (bucket, bounds) = section_to_wire(section);
+                wire::SyncPrints { bucket, prints, bounds, has_all }
+            };
             let records = records_to_wire(records);
             let wants = wants.into_iter().map(want).collect();
             Ask::Repair(wire::SyncRepair { nonce, records, wants, after })
@@ -78,9 +80,10 @@ pub(super) fn answer_to_wire(answer: SyncAnswer) -> wire::SyncAnswer {
         SyncAnswer::Drift => Answer::Drift(true),
         SyncAnswer::Digests(digests) => Answer::Digests(wire::SyncDigests { digests }),
         SyncAnswer::Lists { lists, covered } => {
-            let list = |List { bucket, bits, slices, prints, more }| {
+            let list = |List { section, bits, slices, prints, more }| {
+                let (bucket, bounds) = section_to_wire(section);
                 let slices = slices.into_iter().map(u32::from).collect();
-                wire::SyncList { bucket: bucket.into(), bits: bits.into(), slices, prints, more }
+                wire::SyncList { bucket, bits: bits.into(), slices, prints, more, bounds }
             };
             Answer::Lists(wire::SyncLists { lists: lists.into_iter().map(list).collect(), covered })
         }
@@ -138,35 +141,45 @@ fn bucket_from_wire(bucket: u32) -> Result<u16, Malformed> {
     bucket.ok_or(Malformed("a bucket that can't be"))
 }
 
+fn section_to_wire(section: Section) -> (u32, Option<wire::SyncBounds>) {
+    let is_part = !section.is_whole();
+    (section.bucket.into(), is_part.then_some(wire::SyncBounds { after: section.after, upto: section.upto }))
+}
+
+fn section_from_wire(bucket: u32, bounds: Option<wire::SyncBounds>) -> Result<Section, Malformed> {
+    let wire::SyncBounds { after, upto } = bounds.unwrap_or_default();
+    Ok(Section { bucket: bucket_from_wire(bucket)?, after: engine_key(after)?, upto: engine_key(upto)? })
+}
+
 fn bits_from_wire(bits: u32) -> Result<u8, Malformed> {
     let bits = u8::try_from(bits).ok().filter(|bits| *bits <= SLICE_BITS_MAX);
     bits.ok_or(Malformed("more slices than there can be"))
 }
 
 fn sketch_from_wire(sketch: wire::SyncSketch) -> Result<Sketch, Malformed> {
-    let wire::SyncSketch { bucket, bits, digests } = sketch;
-    let bucket = bucket_from_wire(bucket)?;
+    let wire::SyncSketch { bucket, bits, digests, bounds } = sketch;
+    let section = section_from_wire(bucket, bounds)?;
     let bits = bits_from_wire(bits)?;
     if digests.len() != 1 << bits {
         return Err(Malformed("not one digest for each slice"));
     }
-    Ok(Sketch { bucket, bits, digests })
+    Ok(Sketch { section, bits, digests })
 }
 
 fn list_from_wire(list: wire::SyncList) -> Result<List, Malformed> {
-    let wire::SyncList { bucket, bits, slices, prints, more } = list;
-    let bucket = bucket_from_wire(bucket)?;
+    let wire::SyncList { bucket, bits, slices, prints, more, bounds } = list;
+    let section = section_from_wire(bucket, bounds)?;
     let bits = bits_from_wire(bits)?;
     if !slices.is_sorted_by(|a, b| a < b) || slices.last().is_some_and(|slice| *slice >> bits != 0) {
         return Err(Malformed("slices out of order or of range"));
     }
     let slices = slices.into_iter().map(|slice| slice as u16).collect();
-    Ok(List { bucket, bits, slices, prints: in_order(prints)?, more })
+    Ok(List { section, bits, slices, prints: in_order(prints)?, more })
 }
 
 fn prints_from_wire(prints: wire::SyncPrints) -> Result<Prints, Malformed> {
-    let wire::SyncPrints { bucket, prints } = prints;
-    Ok(Prints { bucket: bucket_from_wire(bucket)?, prints: in_order(prints)? })
+    let wire::SyncPrints { bucket, prints, bounds, has_all } = prints;
+    Ok(Prints { section: section_from_wire(bucket, bounds)?, prints: in_order(prints)?, has_all })
 }
 
 fn in_order(prints: Vec<u64>) -> Result<Vec<u64>, Malformed> {
@@ -250,8 +263,9 @@ mod tests {
     }
 
     fn asks() -> Vec<SyncAsk> {
-        let sketch = Sketch { bucket: 1_023, bits: 1, digests: vec![u64::MAX, 0] };
-        let wants = vec![Prints { bucket: 0, prints: vec![1, 1, u64::MAX] }];
+        let section = Section { bucket: 0, after: "a".into(), upto: "b".into() };
+        let sketch = Sketch { section: Section::whole(1_023), bits: 1, digests: vec![u64::MAX, 0] };
+        let wants = vec![Prints { section, prints: vec![1, 1, u64::MAX], has_all: true }];
         let with = |age| Range { age, ..RANGE };
         vec![
             SyncAsk::Root { range: with(Age::Closed), plugin: u64::MAX, root: u128::MAX - 1 },
@@ -268,7 +282,8 @@ mod tests {
     }
 
     fn answers() -> Vec<SyncAnswer> {
-        let list = List { bucket: 3, bits: 12, slices: vec![0, 4_095], prints: vec![2, 3], more: true };
+        let section = Section { upto: "b".into(), ..Section::whole(3) };
+        let list = List { section, bits: 12, slices: vec![0, 4_095], prints: vec![2, 3], more: true };
         let refusals = [
             SyncRefused::OtherEpoch(Epoch(9)),
             SyncRefused::Busy,
@@ -310,11 +325,11 @@ mod tests {
         ] {
             assert!(range_from_wire(range).is_err(), "{range:?}");
         }
-        let sketch = |bucket, bits, digests| wire::SyncSketch { bucket, bits, digests };
+        let sketch = |bucket, bits, digests| wire::SyncSketch { bucket, bits, digests, bounds: None };
         for sketch in [sketch(1_024, 0, vec![0]), sketch(0, 13, vec![0; 1 << 13]), sketch(0, 1, vec![0])] {
             assert!(sketch_from_wire(sketch).is_err());
         }
-        let list = |bits, slices, prints| wire::SyncList { bucket: 0, bits, slices, prints, more: false };
+        let list = |bits, slices, prints| wire::SyncList { bucket: 0, bits, slices, prints, more: false, bounds: None };
         for list in [list(1, vec![2], vec![]), list(2, vec![1, 1], vec![]), list(2, vec![0], vec![2, 1])] {
             assert!(list_from_wire(list).is_err());
         }
