@@ -75,8 +75,11 @@ codes! {
     RebuildWaits = "REBUILD_WAITS", Act, Node;
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;
+    StoreLarge = "STORE_LARGE", Act, Node;
+    KeyTooWide = "KEY_TOO_WIDE", Act, Node;
     ShadowEngine = "SHADOW_ENGINE", Act, Node;
     MemoryOverLimit = "MEMORY_OVER_LIMIT", Act, Node;
+    DigestsLarge = "DIGESTS_LARGE", Act, Node;
     EngineMemoryLow = "ENGINE_MEMORY_LOW", Act, Node;
     EngineMemoryFull = "ENGINE_MEMORY_FULL", Critical, Node;
     NodeNotAccepted = "NODE_NOT_ACCEPTED", Act, Cluster;

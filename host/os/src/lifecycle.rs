@@ -3,6 +3,7 @@
 use super::blocking_cache::BlockingCache;
 use arc_swap::ArcSwapOption;
 use mks_logic::index::digest::Digests;
+use mks_logic::model::limits::Rates;
 use mks_logic::port::{Store, StoreStats};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -39,6 +40,8 @@ pub struct Lifecycle {
     /// Whether this node is leaving the cluster and has transferred all its data to other nodes. The node then reports
     /// that it is not ready, and exits after a delay that lets load balancers notice.
     pub has_handed_over: AtomicBool,
+    /// The rates of the latest reload, until the event loop takes them.
+    pub new_rates: ArcSwapOption<Rates>,
     store_stats: Arc<BlockingCache<StoreStats>>,
     is_running: AtomicBool,
     is_draining: AtomicBool,

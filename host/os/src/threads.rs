@@ -1,10 +1,15 @@
 //! Derives the number of a node's threads from the cores that it may use.
 
+use std::ops::RangeInclusive;
+
 /// With fewer cores, each kind of work gets one thread. More threads would only add handovers between them.
 const CORES_TO_SPREAD: usize = 4;
 /// The event loop is one task, and takes about a fifth of the work of the request threads. So more would wait for it.
 const WORKERS_MAX: usize = 4;
 const READERS_MAX: usize = 8;
+const COMPACTORS_MAX: usize = 8;
+/// With one background thread, a scrub of a large bucket would hold up moves and repairs.
+const BACKGROUND: RangeInclusive<usize> = 2..=4;
 
 /// The threads that serve requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +18,10 @@ pub struct Threads {
     pub workers: usize,
     /// The threads that read the disk for clients.
     pub readers: usize,
+    /// The threads that read for scans, anti-entropy, scrub, moves and backups.
+    pub background: usize,
+    /// The threads in which an engine flushes and compacts, at least.
+    pub compactors: usize,
     /// Whether a thread of its own waits for the fsync of each group commit.
     pub syncs_apart: bool,
     /// Whether the threads compete for cores, so that one that wakes up should not preempt another.
@@ -30,6 +39,8 @@ impl Threads {
         Self {
             workers: if workers == 0 { half.min(WORKERS_MAX) } else { workers },
             readers: half.min(READERS_MAX),
+            background: half.clamp(*BACKGROUND.start(), *BACKGROUND.end()),
+            compactors: half.min(COMPACTORS_MAX),
             syncs_apart: cores >= CORES_TO_SPREAD,
             share_cores: cores < CORES_TO_SPREAD,
         }
@@ -43,7 +54,7 @@ mod tests {
     #[test]
     fn threads_follow_the_cores_unless_the_workers_are_set() {
         let plan = |(cores, workers)| {
-            let Threads { workers, readers, syncs_apart, share_cores } = Threads::new(cores, workers);
+            let Threads { workers, readers, syncs_apart, share_cores, .. } = Threads::new(cores, workers);
             assert_ne!(syncs_apart, share_cores);
             (workers, readers, syncs_apart)
         };

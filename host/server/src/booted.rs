@@ -20,10 +20,10 @@ use mks_epoch_log::storage::RetryingStore;
 use mks_epoch_log::{EpochLog, RaftLog};
 use mks_logic::cluster::State;
 use mks_logic::index::digest::DigestTable;
-use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::id::NodeId;
 use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::StoreError;
-use mks_logic::replica::scrub;
+use mks_logic::replica::scrub::{self, StoredScrub};
 use mks_logic::salvage::Salvage;
 use mks_os::clock::NodeClock;
 use mks_os::lifecycle::{Lifecycle, Opened};
@@ -90,7 +90,7 @@ impl BootedNode {
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
-                Ok(Some((digests, unverified))) if self.load_plugins(&state).await? => {
+                Ok(Some((digests, scrub))) if self.load_plugins(&state).await? => {
                     self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;
@@ -103,7 +103,7 @@ impl BootedNode {
                         pause,
                     ));
                     let inputs = EventLoopInputs { gossip, events, event_queue, queues };
-                    let parts = self.event_loop_parts(&handle, state, digests, unverified, inputs)?;
+                    let parts = self.event_loop_parts(&handle, state, digests, scrub, inputs)?;
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
                     let maker = seed(self.log.boot_id());
@@ -159,7 +159,7 @@ impl BootedNode {
         handle: &Handle,
         state: Arc<State>,
         digests: SharedDigests,
-        unverified: Vec<Key>,
+        scrub: StoredScrub,
         inputs: EventLoopInputs,
     ) -> anyhow::Result<EventLoopParts> {
         let EventLoopInputs { gossip, events, event_queue, queues } = inputs;
@@ -187,13 +187,15 @@ impl BootedNode {
             clock: Arc::clone(&clock),
             events: events.clone(),
         };
+        let store = handle.store_stats();
+        let disk_bytes = store.disk.map_or(0, |disk| disk.free_bytes + store.disk_bytes);
         let node = Node::new(NodeOptions {
             me,
             boot_id: self.log.boot_id(),
-            limits: self.config.limits.clone(),
+            limits: self.config.limits.clone().with_hints_for_disk(disk_bytes),
             gossip: self.config.gossip,
             seed: seed(self.log.boot_id()),
-            unverified,
+            scrub,
         });
         Ok(EventLoopParts {
             node,
@@ -213,6 +215,7 @@ impl BootedNode {
             },
             metrics: Arc::clone(&self.basics.metrics),
             tracer: handle.tracer.clone(),
+            lifecycle: Arc::clone(&handle.lifecycle),
             calls: queues.calls,
             operators: queues.operators,
             events: event_queue,
@@ -233,7 +236,7 @@ impl BootedNode {
         &self,
         state: &State,
         lifecycle: &Arc<Lifecycle>,
-    ) -> anyhow::Result<Option<(SharedDigests, Vec<Key>)>> {
+    ) -> anyhow::Result<Option<(SharedDigests, StoredScrub)>> {
         let keyspaces: Vec<_> = state.all_copies_max().collect();
         let store = Arc::clone(&self.opened.store);
         let lifecycle = Arc::clone(lifecycle);
@@ -250,11 +253,11 @@ impl BootedNode {
                 !*stopped.borrow()
             };
             let table = DigestTable::open_with_progress(&*store, keyspaces, &mut watch);
-            Ok::<_, StoreError>((table?, scrub::unsure(&*store)?))
+            Ok::<_, StoreError>((table?, scrub::load(&*store)?))
         };
         let table = tokio::task::spawn_blocking(open).await.context("the thread that loads the digests panicked")?;
-        let (table, unsure) = table.map_err(anyhow::Error::from).context("can't load the digests of the records")?;
-        Ok(table.map(|table| (SharedDigests::new(table), unsure)))
+        let (table, scrub) = table.map_err(anyhow::Error::from).context("can't load the digests of the records")?;
+        Ok(table.map(|table| (SharedDigests::new(table), scrub)))
     }
 
     /// Serves until a stop is requested or a component fails. Then closes the client ports, and stops the event loop.

@@ -1,6 +1,7 @@
 //! Reloads the configuration on SIGHUP.
 
 use crate::log::SetLevel;
+use mks_os::lifecycle::Lifecycle;
 use mks_settings::{Config, Sources};
 
 /// The configuration's sources and the callback for the log level, which a running node needs for a reload.
@@ -14,17 +15,22 @@ pub struct Reload {
 }
 
 impl Reload {
-    /// Applies `log.level`, and logs which other changed sections need a restart. Blocks the calling thread.
-    pub(super) fn apply(&self, running: &Config) {
-        let new = match Config::load(&self.sources) {
+    /// Applies `log.level` and the rates, and logs which other changes need a restart. Blocks the calling thread.
+    pub(super) fn apply(&self, running: &Config, lifecycle: &Lifecycle) {
+        let mut new = match Config::load(&self.sources) {
             Ok(new) => new,
             Err(error) => {
                 let problems: Vec<_> = error.problems.iter().map(ToString::to_string).collect();
                 return tracing::warn!("SIGHUP: the previous configuration stays in use: {}", problems.join("; "));
             }
         };
+        lifecycle.new_rates.store(Some(new.limits.rates().into()));
+        new.limits.set_rates(running.limits.rates());
         match (self.set_level)(&new.log.level) {
-            Ok(()) => tracing::info!(level = new.log.level, "SIGHUP: applied log.level, certificates and block file"),
+            Ok(()) => tracing::info!(
+                level = new.log.level,
+                "SIGHUP: applied log.level, certificates and block file, and the rates"
+            ),
             Err(error) => tracing::warn!(%error, "SIGHUP: the previous log.level stays in use"),
         }
         let changed = changed_sections(running, &new);

@@ -90,8 +90,8 @@ impl OtherSignals {
             notify(Notification::Reloading);
             security.reload_now();
             let running = running.clone();
-            let reload = reload.clone();
-            drop(tokio::task::spawn_blocking(move || reload.apply(&running)).await);
+            let (reload, lifecycle) = (reload.clone(), Arc::clone(&lifecycle));
+            drop(tokio::task::spawn_blocking(move || reload.apply(&running, &lifecycle)).await);
             notify(Notification::Reloaded);
         }
     }

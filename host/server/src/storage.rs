@@ -67,6 +67,10 @@ pub(super) async fn choose(config: &Config, sandbox: &Arc<Sandbox>) -> anyhow::R
     let mut chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
     let options = &mut chosen.options;
     options.reclaim_bytes_per_second = config.storage.reclaim_bytes_per_second;
+    options.files_max = options.files_max.max(mks::net::store_files_max());
+    if options.engine == mks_store::Engine::RocksDb && !config.storage.options.contains_key("workers") {
+        options.workers = options.workers.max(config.node.threads().compactors as u32);
+    }
     options.memtable_bytes = staggered_memtable_bytes(options.memtable_bytes, config.node.id);
     if let Some(shadow) = &mut options.shadow {
         shadow.engine.memtable_bytes = staggered_memtable_bytes(shadow.engine.memtable_bytes, config.node.id);

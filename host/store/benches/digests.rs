@@ -10,7 +10,7 @@ use mks_logic::index::digest::{
 use mks_logic::index::dots::DotAllocator;
 use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::context::Context;
-use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
@@ -62,6 +62,14 @@ impl Digests for NoDigests {
 
     fn corrections(&self, _: PartitionId, _: u16, _: &BTreeMap<(KeyspaceId, Epoch), u128>) -> Vec<Delta> {
         Vec::new()
+    }
+
+    fn bucket_sum(&self, _: Place) -> Option<u128> {
+        None
+    }
+
+    fn bytes(&self) -> u64 {
+        0
     }
 
     fn held(&self) -> Vec<(PartitionId, u8)> {

@@ -133,6 +133,8 @@ pub struct Options {
     pub value_separation_bytes: u32,
     /// Threads that flush and compact. At least 2 are used, so that a compaction never delays a flush.
     pub workers: u32,
+    /// The most files that RocksDB keeps open.
+    pub files_max: u32,
     /// Compress the lower levels of the LSM tree and the blob files with LZ4. fjall keeps the setting that the store
     /// was created with.
     pub compression: bool,
@@ -197,6 +199,7 @@ impl Default for Options {
             memtable_bytes: 16 << 20,
             value_separation_bytes: 0,
             workers: 2,
+            files_max: 512,
             compression: true,
             reserve_bytes: 768 << 20,
             reclaim_bytes_per_second: 32 << 20,

@@ -212,3 +212,23 @@ async fn assert_repaired(adapter: &str) {
     assert_eq!(status(cluster.node(2))["scrub"]["damaged"], 1);
     assert_eq!(cluster.node(2).client().get_text("victim").await.unwrap(), Some(long));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sighup_applies_a_new_rate_and_a_restart_keeps_the_time_of_the_last_pass() {
+    let config = "[limits]\nscrub_period_ms = 1000\nscrub_bytes_per_second = 0";
+    let mut cluster = Cluster::configured(1, config);
+    let last_pass = |cluster: &Cluster| metric(&cluster.node(1).metrics(), "mks_scrub_last_pass_seconds", &[]);
+    let file = cluster.node(1).config_path();
+    let stopped = fs::read_to_string(&file).unwrap();
+    fs::write(&file, stopped.replace("scrub_bytes_per_second = 0", "")).unwrap();
+    cluster.node(1).signal("HUP");
+    let has_passed = async |cluster: &Cluster| metric(&cluster.node(1).metrics(), "mks_scrub_passes_total", &[]) >= 2.0;
+    cluster.eventually("scrub runs at the new rate", has_passed).await;
+    assert!(!cluster.node(1).log().contains("restart the node"));
+
+    cluster.node_mut(1).terminate();
+    fs::write(&file, stopped).unwrap();
+    cluster.node_mut(1).start();
+    cluster.wait_ready();
+    cluster.eventually("the node knows its last pass", async |cluster| last_pass(cluster) > 0.0).await;
+}

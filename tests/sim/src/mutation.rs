@@ -70,6 +70,8 @@ mutations! {
     OldName, "old-name";
     /// Injected bug: the background check for corrupt records (scrub) reads nothing.
     NoScrub, "no-scrub";
+    /// Injected bug: anti-entropy compares only the first section of a large bucket.
+    SectionsSkipped, "sections-skipped";
     /// Injected bug: hints count towards W although the client did not request a sloppy quorum.
     HintsCount, "hints-count";
     /// Injected bug: a hint that counts towards W is not fsynced, so a power cut loses it.

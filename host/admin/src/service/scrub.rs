@@ -52,6 +52,7 @@ pub(super) fn status(view: &ScrubView) -> ScrubStatus {
     let stats = view.stats;
     ScrubStatus {
         passes: stats.passes,
+        last_pass_ms: stats.last_pass_ms,
         partitions_done: stats.partitions_done,
         partitions: stats.partitions,
         records: stats.records,
@@ -88,7 +89,7 @@ mod tests {
             let (place, kind) = (Place { partition: PartitionId(3), bucket: 17 }, FaultKind::Damaged);
             let fault = DiskFault { place, key: Some(7), kind, found_ms: 1, last_finding, restored_ms: None };
             let stats = ScrubStats { findings: last_finding, ..before };
-            let progress = step(&ScrubView { stats, faults: vec![fault] }, &before).unwrap();
+            let progress = step(&ScrubView { stats, faults: vec![fault], ..ScrubView::default() }, &before).unwrap();
             (progress.damaged, progress.faults.len())
         };
         assert_eq!([after(1), after(2), after(9)], [(0, 0), (1, 1), (1, 1)]);
@@ -97,7 +98,7 @@ mod tests {
     #[test]
     fn a_scrub_reports_its_own_failures_and_buckets_that_are_still_unreadable() {
         let before = ScrubStats { unreadable: 2, skipped: 2, failed: 1, ..ScrubStats::default() };
-        let after = |stats| step(&ScrubView { stats, faults: Vec::new() }, &before);
+        let after = |stats| step(&ScrubView { stats, faults: Vec::new(), ..ScrubView::default() }, &before);
         assert_eq!(after(before), Ok(ScrubProgress::default()));
         assert_eq!(after(ScrubStats { skipped: 4, ..before }).unwrap().unreadable, 2);
         assert_eq!(after(ScrubStats { failed: 2, demanded: 3, ..before }).unwrap().left, 3);

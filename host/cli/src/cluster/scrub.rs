@@ -11,7 +11,7 @@ use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DiskFault, ScrubProgress, ScrubRequest, ScrubStatus};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
 const START_WAIT: Duration = Duration::from_secs(60);
@@ -124,7 +124,7 @@ pub(super) fn status_json(status: &ScrubStatus) -> Value {
         "passes": status.passes, "partitions_done": status.partitions_done, "partitions": status.partitions,
         "records": status.records, "bytes": status.bytes, "damaged": status.damaged, "altered": status.altered,
         "unreadable": status.unreadable, "mended": status.mended, "waiting": status.waiting,
-        "faults": faults_json(&status.faults),
+        "faults": faults_json(&status.faults), "last_pass_ms": status.last_pass_ms,
     })
 }
 
@@ -140,9 +140,14 @@ pub(super) fn status_text(status: &ScrubStatus) -> String {
             faults_text(&status.faults)
         ),
     };
+    let age = SystemTime::now().duration_since(UNIX_EPOCH + Duration::from_millis(status.last_pass_ms));
+    let last = match status.last_pass_ms {
+        0 => String::new(),
+        _ => format!("the last full scrub ended {} ago; ", units::span(age.unwrap_or_default().as_millis() as u64)),
+    };
     format!(
         "scrub: {passes} passes done, {partitions_done} of {partitions} partitions in this one, {checked} checked; \
-         {found}"
+         {last}{found}"
     )
 }
 

@@ -156,6 +156,12 @@ pub trait Digests: Send + Sync {
         records: &BTreeMap<(KeyspaceId, Epoch), u128>,
     ) -> Vec<Delta>;
 
+    /// The sum of a bucket's digests over all keyspaces and epochs. `None` while a commit changes the bucket.
+    fn bucket_sum(&self, place: Place) -> Option<u128>;
+
+    /// The memory that the digests take.
+    fn bytes(&self) -> u64;
+
     /// The distinct (partition, replication factor) pairs for which this node stores records.
     fn held(&self) -> Vec<(PartitionId, u8)>;
 
@@ -206,6 +212,14 @@ impl<H: HoldsDigests> Digests for H {
         records: &BTreeMap<(KeyspaceId, Epoch), u128>,
     ) -> Vec<Delta> {
         self.with_digests(|table| table.corrections(partition, bucket, records))
+    }
+
+    fn bucket_sum(&self, place: Place) -> Option<u128> {
+        self.with_digests(|table| table.bucket_sum(place))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.with_digests(|table| table.bytes())
     }
 
     fn held(&self) -> Vec<(PartitionId, u8)> {

@@ -105,7 +105,8 @@ pub struct Key {
 
 impl PartitionId {
     /// The lowest storage key that a record in the given bucket of the partition can have.
-    pub(crate) fn bucket_start(self, bucket: u16) -> Bytes {
+    #[must_use]
+    pub fn bucket_start(self, bucket: u16) -> Bytes {
         [self.0.to_be_bytes(), bucket.to_be_bytes()].concat().into()
     }
 

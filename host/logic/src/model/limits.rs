@@ -51,7 +51,7 @@ pub struct Limits {
     pub sync_served_max: usize,
     /// The percentage of its rate that background work keeps while clients wait all the time. 100: it never slows.
     pub background_percent_min: u8,
-    /// Bytes per second that this node's anti-entropy sessions may send and receive.
+    /// Bytes per second that this node's anti-entropy sessions may read, send and receive.
     pub sync_bytes_per_second: u64,
     /// Approximate size limit of an anti-entropy message, in bytes. One record or the digests of one bucket may exceed
     /// it.
@@ -123,7 +123,36 @@ pub struct Limits {
     pub tombstone_gc: bool,
 }
 
+/// The limits that a running node can change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rates {
+    pub sync_bytes_per_second: u64,
+    pub scrub_bytes_per_second: u64,
+    pub background_percent_min: u8,
+}
+
 impl Limits {
+    #[must_use]
+    pub const fn rates(&self) -> Rates {
+        let Self { sync_bytes_per_second, scrub_bytes_per_second, background_percent_min, .. } = *self;
+        Rates { sync_bytes_per_second, scrub_bytes_per_second, background_percent_min }
+    }
+
+    /// Lets hints take a twentieth of a disk that has `disk_bytes` for the store, unless their limits were changed.
+    #[must_use]
+    pub fn with_hints_for_disk(self, disk_bytes: u64) -> Self {
+        let of_hints = |limits: &Self| [limits.hint_bytes_per_owner_max, limits.hint_bytes_max];
+        let share = if of_hints(&self) == of_hints(&Self::default()) { disk_bytes / 20 } else { 0 };
+        let [hint_bytes_per_owner_max, hint_bytes_max] = of_hints(&self).map(|bytes| bytes.max(share));
+        Self { hint_bytes_per_owner_max, hint_bytes_max, ..self }
+    }
+
+    pub const fn set_rates(&mut self, rates: Rates) {
+        self.sync_bytes_per_second = rates.sync_bytes_per_second;
+        self.scrub_bytes_per_second = rates.scrub_bytes_per_second;
+        self.background_percent_min = rates.background_percent_min;
+    }
+
     /// How long a write that one owner has acknowledged may still be in flight to the other owners, in microseconds.
     #[must_use]
     pub const fn in_flight_us(&self) -> u64 {
@@ -185,5 +214,19 @@ impl Default for Limits {
             page_bytes_max: 1 << 20,
             tombstone_gc: true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hints_follow_a_large_disk_unless_their_limits_were_changed() {
+        let (usual, changed) = (Limits::default(), Limits { hint_bytes_per_owner_max: 0, ..Limits::default() });
+        let large = usual.clone().with_hints_for_disk(1_000 << 30);
+        assert_eq!([large.hint_bytes_per_owner_max, large.hint_bytes_max], [50 << 30; 2]);
+        assert_eq!(usual.clone().with_hints_for_disk(1 << 30), usual);
+        assert_eq!(changed.clone().with_hints_for_disk(1_000 << 30), changed);
     }
 }

@@ -47,13 +47,14 @@ use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
 use crate::coordinator::retry::{Attempts, RequestId};
-use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Dot, Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clock, Hlc, MonoUs, Now};
 use crate::port::Resolve;
 use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::message::Tag;
 use crate::protocol::request::Request;
+use crate::replica::scrub::StoredScrub;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -98,9 +99,8 @@ pub struct NodeOptions {
     pub gossip: GossipSettings,
     /// The seed for all random choices that the node makes.
     pub seed: u64,
-    /// The keys of corrupt records that were replaced with other owners' copies, and may lack recent writes until
-    /// anti-entropy has run. Loaded by [`crate::replica::scrub::unsure`].
-    pub unverified: Vec<Key>,
+    /// Loaded by [`crate::replica::scrub::load`].
+    pub scrub: StoredScrub,
 }
 
 /// The client, peer or enclosing request that gets an operation's reply.
@@ -274,7 +274,7 @@ impl Node {
             packs: Packs::default(),
             early: EarlyRequests::default(),
             forked: BTreeSet::new(),
-            scrub: Scrubber::new(options.unverified),
+            scrub: Scrubber::new(options.scrub),
             moves: Moves::default(),
             gc: TombstoneGc::default(),
             acceptor: Acceptor::default(),
@@ -306,6 +306,11 @@ impl Node {
             Input::Supports { peer, level } => self.view.peers.entry(peer).or_default().level = Some(level),
             Input::Cluster(state) => self.on_cluster_state(step, state),
             Input::Tick => self.tick(step),
+            Input::Rates(rates) => {
+                self.view.limits.set_rates(rates);
+                self.scrub.reset_budget();
+                self.anti_entropy.reset_budget();
+            }
             Input::Repair { partition } => {
                 self.with_anti_entropy(step, |sync, cx, neighbors| sync.request_repair(cx, neighbors, partition))
             }

@@ -9,7 +9,7 @@ use super::{Node, OpKind, Waiter};
 use crate::model::id::{Key, NodeId};
 use crate::model::time::{Hlc, MonoUs, Now};
 use crate::model::version::Version;
-use crate::protocol::job::HintCount;
+use crate::protocol::job::{HintCount, WideKey};
 use crate::protocol::timing::SpeedReport;
 use crate::replica::moves::Moving;
 use alloc::collections::BTreeMap;
@@ -55,6 +55,11 @@ impl Node {
     /// The latest faults of this node's disk, the oldest first.
     pub fn disk_faults(&self) -> impl Iterator<Item = &DiskFault> {
         self.scrub.disk_faults()
+    }
+
+    /// The partition keys that scrub has found too large.
+    pub fn wide_keys(&self) -> impl Iterator<Item = &WideKey> {
+        self.scrub.wide_keys()
     }
 
     /// The number and size of the pending hints for each owner, for status output.

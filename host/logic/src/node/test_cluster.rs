@@ -15,6 +15,7 @@ use crate::protocol::job::{Done, Job, MoveJob, MoveWork, WriteJob};
 use crate::protocol::message::{Message, WriteOutcome};
 use crate::protocol::request::Request;
 use crate::replica::merge_writes;
+use crate::replica::scrub::StoredScrub;
 use crate::testing::{Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -60,8 +61,14 @@ impl TestCluster {
         };
         for id in 1..=3 {
             let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-            let node =
-                Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified: Vec::new() });
+            let node = Node::new(NodeOptions {
+                me: NodeId(id),
+                boot_id,
+                limits,
+                gossip,
+                seed: id,
+                scrub: StoredScrub::default(),
+            });
             cluster.nodes.insert(NodeId(id), (node, Disk::default()));
         }
         for id in [1, 2, 3].map(NodeId) {
@@ -79,7 +86,8 @@ impl TestCluster {
         self.state.members.insert(NodeId(id), member);
         self.state.requested_changes += 1;
         let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified: Vec::new() });
+        let node =
+            Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub: StoredScrub::default() });
         self.nodes.insert(NodeId(id), (node, Disk::default()));
         self.publish_state();
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
@@ -91,8 +99,8 @@ impl TestCluster {
     /// Restarts a node with the same disk.
     pub(super) fn restart(&mut self, id: u64, limits: &Limits) {
         let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let unverified = crate::replica::scrub::unsure(self.disk(id)).expect("the disk reads");
-        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified });
+        let scrub = crate::replica::scrub::load(self.disk(id)).expect("the disk reads");
+        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub });
         self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {

@@ -20,5 +20,5 @@ pub(crate) use rivals::kept;
 pub use rivals::{TwoConflicts, siblings};
 pub use store::{
     BACK_ROWS, Batch, Change, DiskSpace, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, ShadowState,
-    ShadowStats, Store, StoreError, StoreStats, Table, Visit,
+    ShadowStats, Store, StoreError, StoreStats, Table, Visit, VisitValue,
 };

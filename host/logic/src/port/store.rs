@@ -68,6 +68,9 @@ pub type Batch = Vec<Change>;
 /// Called with each key and value of a scan, in key order; `Break` ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
+/// Called with the position and the value of each key of [`Read::get_each`], in order; `Break` ends the reads.
+pub type VisitValue<'a> = &'a mut dyn FnMut(usize, Result<Option<Bytes>, StoreError>) -> ControlFlow<()>;
+
 /// Read access to a store or to a snapshot of a store.
 pub trait Read {
     /// The value of `key`, if any.
@@ -75,6 +78,11 @@ pub trait Read {
     /// # Errors
     /// When the engine cannot read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Reads several keys. On a slow disk, the writer thread's store reads them at the same time.
+    fn get_each(&self, table: Table, keys: &[Bytes], visit: VisitValue<'_>) {
+        let _ = keys.iter().enumerate().try_for_each(|(at, key)| visit(at, self.get(table, key)));
+    }
 
     /// Visits `start..end` in key order (`None`: to the end of the table).
     ///

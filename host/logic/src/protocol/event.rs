@@ -2,6 +2,7 @@
 
 use crate::cluster::{Entry, State};
 use crate::model::id::{Incarnation, NodeId, PartitionId};
+use crate::model::limits::Rates;
 use crate::model::time::Clocks;
 use crate::protocol::answer::Reply;
 use crate::protocol::job::{Done, Job};
@@ -47,6 +48,8 @@ pub enum Input {
     /// An operator requests an immediate check for corrupt records in a partition (`None`: all of this node's
     /// partitions).
     Scrub { partition: Option<PartitionId> },
+    /// An operator has changed the rates of background work.
+    Rates(Rates),
 }
 
 /// An action that the server must carry out for the node's state machine, which does no I/O itself.

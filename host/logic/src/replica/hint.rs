@@ -34,6 +34,11 @@ pub const FORMAT_COUNTED: u8 = 2;
 
 /// The size of a hint's engine key.
 const KEY_BYTES: usize = 50;
+/// The size of the owner, the partition and the epoch at its start.
+const EPOCH_END: usize = 18;
+
+/// One [`HintWork::Count`] job reads about this many bytes, so that writes don't wait for it.
+const COUNT_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of hints that one [`HintWork::Forget`] job deletes.
 const FORGET_MAX: usize = 4_096;
@@ -51,6 +56,11 @@ impl HintId {
         out.put_u64(self.dot.incarnation.0);
         out.put_u64(self.dot.counter);
         out.into()
+    }
+
+    /// A key after those of all hints with this owner, partition and epoch, and before all later ones.
+    pub(super) fn end_of_epoch(&self) -> Bytes {
+        [&self.engine_key()[..EPOCH_END], &[u8::MAX; KEY_BYTES]].concat().into()
     }
 
     /// Decodes a hint's id from its storage key. Returns `None` if the bytes are not the key of a hint.
@@ -152,7 +162,7 @@ pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
                 waiting.sync |= *durability == Durability::Sync;
             }
             HintWork::Drop(ids) => waiting.batch.extend(ids.iter().map(removal)),
-            HintWork::Count | HintWork::Load { .. } | HintWork::Forget { .. } => {
+            HintWork::Count { .. } | HintWork::Load { .. } | HintWork::Forget { .. } => {
                 flush(store, &mut waiting, &mut outcomes);
                 outcomes.push(run_unbatched(store, work).unwrap_or_else(|error| HintOutcome::Refused(refusal(&error))));
                 continue;
@@ -202,7 +212,8 @@ fn run_unbatched(store: &dyn Store, work: &HintWork) -> Result<HintOutcome, Stor
     match work {
         HintWork::Load { owner, after, count_max, bytes_max } => load(store, *owner, *after, *count_max, *bytes_max),
         HintWork::Forget { owner } => forget(store, *owner),
-        HintWork::Count | HintWork::Keep(..) | HintWork::Drop(_) => count(store),
+        HintWork::Count { after } => count(store, *after),
+        HintWork::Keep(..) | HintWork::Drop(_) => Ok(HintOutcome::Done),
     }
 }
 
@@ -212,19 +223,36 @@ fn range(owner: NodeId) -> (Bytes, Option<Bytes>) {
     (at(owner.0), owner.0.checked_add(1).map(at))
 }
 
-fn count(store: &dyn Store) -> Result<HintOutcome, StoreError> {
+/// The first stored hint from the key `start` on.
+pub(super) fn first_from(store: &dyn Store, start: &[u8]) -> Result<Option<HintId>, StoreError> {
+    let mut first = None;
+    store.scan(Table::Hints, start, None, &mut |key, _| {
+        first = HintId::from_engine_key(key);
+        if first.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(first)
+}
+
+fn key_after(id: HintId) -> Bytes {
+    [&id.engine_key()[..], &[0]].concat().into()
+}
+
+fn count(store: &dyn Store, after: Option<HintId>) -> Result<HintOutcome, StoreError> {
     let mut counts: BTreeMap<NodeId, HintCount> = BTreeMap::new();
-    store.scan(Table::Hints, &[], None, &mut |key, value| {
+    let (mut bytes, mut next) = (0, None);
+    store.scan(Table::Hints, &after.map(key_after).unwrap_or_default(), None, &mut |key, value| {
         if let Some(id) = HintId::from_engine_key(key) {
             let of = counts.entry(id.owner).or_insert(HintCount { oldest: id.written, ..HintCount::default() });
             of.count += 1;
             of.bytes += (key.len() + value.len()) as u64;
             of.oldest = of.oldest.min(id.written);
             of.counted += u64::from(value.first() == Some(&FORMAT_COUNTED));
+            bytes += key.len() + value.len();
+            next = (bytes >= COUNT_BYTES_MAX).then_some(id);
         }
-        ControlFlow::Continue(())
+        if next.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
-    Ok(HintOutcome::Counted(counts))
+    Ok(HintOutcome::Counted { counts, next })
 }
 
 fn load(
@@ -235,7 +263,7 @@ fn load(
     bytes_max: usize,
 ) -> Result<HintOutcome, StoreError> {
     let (start, end) = range(owner);
-    let start = after.map_or(start, |id| [&id.engine_key()[..], &[0]].concat().into());
+    let start = after.map_or(start, key_after);
     let mut hints = Vec::new();
     let mut damaged = Vec::new();
     let mut bytes = 0;
@@ -363,12 +391,12 @@ mod tests {
         let jobs = [
             job(keep(hint(3, 1, "a"))),
             job(keep(hint(3, 2, "b"))),
-            job(HintWork::Count),
+            job(HintWork::Count { after: None }),
             job(HintWork::Drop(vec![hint(3, 1, "a").id])),
         ];
         let outcomes = work(&disk, &jobs);
         assert_eq!((&outcomes[..2], &outcomes[3]), (&[HintOutcome::Done, HintOutcome::Done][..], &HintOutcome::Done));
-        let HintOutcome::Counted(counts) = &outcomes[2] else { panic!("{outcomes:?}") };
+        let HintOutcome::Counted { counts, .. } = &outcomes[2] else { panic!("{outcomes:?}") };
         assert_eq!((counts[&NodeId(3)].count, counts[&NodeId(3)].oldest), (2, Hlc(1)));
         assert_eq!((disk.stats().batches, disk.stats().fsyncs, disk.hints().len()), (2, 0, 1));
     }
@@ -405,7 +433,9 @@ mod tests {
         done(&disk, keep(hint(3, 2, "b")));
         disk.lose_power();
         assert_eq!(loaded(&disk, None, 10, 1 << 20), [counted]);
-        let HintOutcome::Counted(counts) = done(&disk, HintWork::Count) else { panic!("expected a count") };
+        let HintOutcome::Counted { counts, .. } = done(&disk, HintWork::Count { after: None }) else {
+            panic!("expected a count")
+        };
         assert_eq!((counts[&NodeId(3)].count, counts[&NodeId(3)].counted), (1, 1));
     }
 

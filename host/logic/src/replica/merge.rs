@@ -8,6 +8,7 @@
 //! other owners stay siblings until the next operation joins them.
 
 use super::ports::{NoCache, Ports};
+use super::read::read_metas;
 use super::shadow::{Replay, ShadowCollector};
 use crate::cluster::Shadows;
 use crate::index::receipt;
@@ -17,7 +18,7 @@ use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
 use alloc::vec::Vec;
 use core::iter::repeat_n;
-use core::mem::take;
+use core::mem::{replace, take};
 use core::slice;
 use keys::GroupKeys;
 use resolve::resolve_conflicts;
@@ -138,12 +139,15 @@ fn fill_working_copies(
     collector: &mut ShadowCollector<'_>,
 ) -> (Vec<WorkingCopy>, Vec<WriteOutcome>) {
     let GroupKeys { sorted: mut keys, positions } = GroupKeys::of(jobs, ports.partition_bits);
+    let mut metas = read_metas(ports, &keys);
     let mut working_copies: Vec<Option<WorkingCopy>> = keys.iter().map(|_| None).collect();
     let mut outcomes = Vec::with_capacity(jobs.len());
     let memory = ports.store.memory();
     for (i, (job, position)) in jobs.iter().zip(positions).enumerate() {
-        let copy =
-            working_copies[position].get_or_insert_with(|| WorkingCopy::open(ports, take(&mut keys[position]), i, job));
+        let copy = working_copies[position].get_or_insert_with(|| {
+            let stored = replace(&mut metas[position], Err(Refused::Store));
+            WorkingCopy::open(ports, take(&mut keys[position]), stored, i, job)
+        });
         // The keyspace's conflict resolution policy may change between two writes to one record in a group commit. Use
         // the last write's policy.
         copy.policy = job.policy;

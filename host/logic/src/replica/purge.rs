@@ -20,9 +20,9 @@ use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::port::{Batch, Change, Durability, StoreError, Table};
-use crate::protocol::job::{GcOutcome, GcWork, HintId, Purge};
-use crate::replica::Ports;
+use crate::protocol::job::{GcOutcome, GcWork, Purge};
 use crate::replica::moves::PART_BYTES_MAX;
+use crate::replica::{Ports, hint};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -62,19 +62,14 @@ fn marks(ports: Ports<'_>) -> Result<GcOutcome, StoreError> {
 /// Checks for pending hints from `epoch` or earlier. If there are none, syncs the store, so that deleted hints can't
 /// reappear after a power cut.
 fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<GcOutcome, StoreError> {
-    let mut keeps = None;
-    let mut least: Option<Hlc> = None;
-    ports.store.scan(Table::Hints, &[], None, &mut |key, _| {
-        let Some(id) = HintId::from_engine_key(key) else { return ControlFlow::Continue(()) };
+    let (mut least, mut start): (Option<Hlc>, _) = (None, Bytes::new());
+    // Hints may fill gigabytes. Of each owner, partition and epoch, the first one is the oldest.
+    while let Some(id) = hint::first_from(ports.store, &start)? {
         if id.epoch <= epoch {
-            keeps = Some(id.owner);
-            return ControlFlow::Break(());
+            return Ok(GcOutcome::HintPending(id.owner));
         }
         least = Some(least.map_or(id.written, |least| least.min(id.written)));
-        ControlFlow::Continue(())
-    })?;
-    if let Some(owner) = keeps {
-        return Ok(GcOutcome::HintPending(owner));
+        start = id.end_of_epoch();
     }
     flush(ports)?;
     Ok(GcOutcome::Drained { least })
@@ -160,28 +155,35 @@ impl PurgeBatch<'_> {
     /// Returns the key after which the next batch starts.
     fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
         let keys = self.due_entries()?;
-        let mut bytes = 0;
-        let mut last = None;
-        let mut more = keys.len() == PART_MAX;
-        for key in &keys {
-            if bytes >= PART_BYTES_MAX {
-                more = true;
-                break;
+        let record_of = |entry: &Bytes| {
+            let of_tombstone = tombstones::read_entry_key(entry).map(|(_, engine_key)| engine_key);
+            let of_expiry = || expiry::read_entry_key(entry).map(|(_, engine_key)| engine_key);
+            Some((entry.clone(), entry.slice_ref(of_tombstone.or_else(of_expiry)?)))
+        };
+        let (entries, records): (Vec<Bytes>, Vec<Bytes>) = keys.iter().filter_map(record_of).unzip();
+        let (mut bytes, mut next) = (0, Ok(keys.last().filter(|_| keys.len() == PART_MAX).cloned()));
+        self.ports.store.get_each(Table::Records, &records, &mut |at, value| {
+            let value = match value {
+                Ok(value) => value.unwrap_or_default(),
+                Err(error) => {
+                    next = Err(error);
+                    return ControlFlow::Break(());
+                }
+            };
+            let (entry, record) = (&entries[at], &records[at]);
+            if self.visit(record, &value).is_some_and(|needed| needed.keys(record).all(|needed| needed != entry)) {
+                self.batch.push(Change::Delete { table: Table::Digests, key: entry.clone() });
             }
-            last = Some(key.clone());
-            let of_tombstone = tombstones::read_entry_key(key).map(|(_, engine_key)| engine_key);
-            let of_expiry = || expiry::read_entry_key(key).map(|(_, engine_key)| engine_key);
-            let Some(engine_key) = of_tombstone.or_else(of_expiry) else { continue };
-            let value = self.ports.store.get(Table::Records, engine_key)?.unwrap_or_default();
             bytes += value.len();
-            let needed = self.visit(&key.slice_ref(engine_key), &value);
-            if needed.is_some_and(|needed| needed.keys(engine_key).all(|needed| needed != key)) {
-                self.batch.push(Change::Delete { table: Table::Digests, key: key.clone() });
+            if bytes < PART_BYTES_MAX || at + 1 == entries.len() {
+                return ControlFlow::Continue(());
             }
-        }
+            next = Ok(Some(entry.clone()));
+            ControlFlow::Break(())
+        });
         // Purging a record adds the deletion of its index entry to the batch twice. Remove the duplicate.
         self.batch.dedup();
-        Ok(last.filter(|_| more))
+        next
     }
 
     /// Scans a batch of records and purges the tombstones and expired values that are old enough. Indexes the others

@@ -1,12 +1,15 @@
 //! Reads one record, or its digest, from this node's store.
 
 use super::ports::{MetaCache, Ports};
+use crate::index::metadata::RecordMeta;
 use crate::index::receipt::{self, ReceiptId};
 use crate::model::id::Key;
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
 use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
+use alloc::vec::Vec;
 use bytes::Bytes;
+use core::ops::ControlFlow;
 
 /// Converts a store error into the refusal that is sent to the coordinator.
 #[must_use]
@@ -55,7 +58,30 @@ pub(super) fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {
 }
 
 fn read_encoded(store: &dyn Store, key: &[u8]) -> Result<(Record, Bytes), Refused> {
-    let encoded = store.get(Table::Records, key).map_err(|error| refusal(&error))?.unwrap_or_default();
+    decode(store.get(Table::Records, key))
+}
+
+/// Reads the metadata of records from the cache, and all that it lacks from the store together.
+pub(super) fn read_metas(ports: Ports<'_>, keys: &[Bytes]) -> Vec<Result<RecordMeta, Refused>> {
+    let (mut positions, mut missing) = (Vec::new(), Vec::new());
+    let cached = |(at, key): (usize, &Bytes)| {
+        ports.meta_cache.get(key).ok_or_else(|| {
+            positions.push(at);
+            missing.push(key.clone());
+            Refused::Store
+        })
+    };
+    let mut metas: Vec<_> = keys.iter().enumerate().map(cached).collect();
+    ports.store.get_each(Table::Records, &missing, &mut |at, stored| {
+        let meta = decode(stored).map(|(record, _)| RecordMeta::of(&record));
+        metas[positions[at]] = meta.inspect(|meta| ports.meta_cache.put(&missing[at], meta.clone()));
+        ControlFlow::Continue(())
+    });
+    metas
+}
+
+fn decode(stored: Result<Option<Bytes>, StoreError>) -> Result<(Record, Bytes), Refused> {
+    let encoded = stored.map_err(|error| refusal(&error))?.unwrap_or_default();
     match Record::decode(&encoded) {
         Ok(record) => Ok((record, encoded)),
         Err(DecodeError::FutureFormat(_)) => Err(Refused::Store),

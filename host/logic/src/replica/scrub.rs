@@ -2,8 +2,8 @@
 //! buckets.
 //!
 //! A *scan* recomputes the digest of each bucket while writes continue. A concurrent write can cause a false mismatch,
-//! so a scan only reports suspect buckets. A *check* then verifies each suspect bucket. The check runs on the writer
-//! thread between two group commits, so the records can't change.
+//! so the scan reads such a bucket again, from a snapshot. If it still differs, it is *suspect*. A *check* then
+//! verifies it on the writer thread between two group commits, so the records can't change.
 //!
 //! The check also resets the digests to match the records. If a record was lost or altered, the digests then differ
 //! from those of the other owners, and anti-entropy repairs the record.
@@ -16,8 +16,11 @@
 //! the restored record is marked *unsure* until it has been compared with the other owners again. The mark survives a
 //! restart.
 
+mod progress;
 #[cfg(test)]
 mod tests;
+
+pub use progress::{StoredScrub, load};
 
 use crate::index::digest::{self, Contributions, Delta};
 use crate::index::gaps::GapTable;
@@ -26,7 +29,7 @@ use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Change, Durability, Store, StoreError, Table};
-use crate::protocol::job::{Checked, Scanned, ScrubOutcome, ScrubWork};
+use crate::protocol::job::{Checked, Scanned, ScrubOutcome, ScrubWork, WideKey};
 use crate::replica::Ports;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -51,6 +54,9 @@ pub const SCAN_BYTES_MAX: u64 = 256 << 10;
 /// wiped disk, further jobs report the rest.
 pub const SUSPECTS_MAX: usize = 64;
 
+/// How often a scan tries to take a snapshot between two commits to a bucket.
+const SNAPSHOT_ATTEMPTS: usize = 32;
+
 /// Runs one disk job of a scrub.
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
@@ -61,6 +67,10 @@ pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
         }
         ScrubWork::Restore { key, record } => match restore(ports, key, record) {
             Ok(()) => ScrubOutcome::Restored,
+            Err(_) => ScrubOutcome::Failed,
+        },
+        ScrubWork::Save(progress) => match progress::save(ports.store, *progress) {
+            Ok(()) => ScrubOutcome::Saved,
             Err(_) => ScrubOutcome::Failed,
         },
         ScrubWork::Trust { keys } => match trust(ports, keys) {
@@ -143,6 +153,7 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     let mut recomputed = Contributions::new();
     let mut bucket = from;
     let mut damaged = Vec::new();
+    let mut widths = Widths::default();
     let done = ports.store.scan(Table::Records, &start, end.as_ref().map(|end| &end[..]), &mut |key, value| {
         let Some(place) = Place::of_engine_key(key) else { return ControlFlow::Continue(()) };
         let full = scanned.bytes >= SCAN_BYTES_MAX || damaged.len() >= SUSPECTS_MAX;
@@ -153,6 +164,7 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         bucket = place.bucket;
         scanned.records += 1;
         scanned.bytes += (key.len() + value.len()) as u64;
+        widths.add(key, value.len());
         match read(key, value) {
             DecodedRecord::Versions(keyspace, rows) => {
                 let hash = digest::key_hash(key);
@@ -172,6 +184,8 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     }
     let last = scanned.next.map_or(BUCKETS as u16 - 1, |next| next - 1);
     scanned.suspects = ports.digests.differing(partition, from..=last, &recomputed);
+    scanned.suspects.retain(|&bucket| !is_intact(ports, Place { partition, bucket }, &mut scanned.bytes_again));
+    scanned.widest = widths.widest();
     scanned.suspects.extend(damaged);
     scanned.suspects.sort_unstable();
     scanned.suspects.dedup();
@@ -180,6 +194,51 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         scanned.next = Some(more);
     }
     ScrubOutcome::Scanned(scanned)
+}
+
+/// Whether a snapshot of the bucket has the digest that the bucket had at that moment. Adds what it reads to `bytes`.
+fn is_intact(ports: Ports<'_>, place: Place, bytes: &mut u64) -> bool {
+    let attempt = |_| {
+        // Taking a snapshot waits for a running commit, so this is no busy loop.
+        let (before, snapshot) = (ports.digests.bucket_sum(place), ports.store.snapshot());
+        before.filter(|_| before == ports.digests.bucket_sum(place)).map(|digest| (digest, snapshot))
+    };
+    let Some((mut rest, snapshot)) = (0..SNAPSHOT_ATTEMPTS).find_map(attempt) else { return false };
+    let first = first_key(place.partition, place.bucket);
+    let end = first.checked_add(1).map(u32::to_be_bytes);
+    let done =
+        snapshot.scan(Table::Records, &first.to_be_bytes(), end.as_ref().map(|end| &end[..]), &mut |key, value| {
+            *bytes += (key.len() + value.len()) as u64;
+            if let DecodedRecord::Versions(_, rows) = read(key, value) {
+                let hash = digest::key_hash(key);
+                rest = rows.iter().fold(rest, |rest, row| rest.wrapping_sub(digest::contribution(hash, row)));
+            }
+            ControlFlow::Continue(())
+        });
+    done.is_ok() && rest == 0
+}
+
+/// Finds the partition key with the most bytes among records that arrive in the order of their storage keys.
+#[derive(Default)]
+struct Widths {
+    current: Option<WideKey>,
+    widest: Option<WideKey>,
+}
+
+impl Widths {
+    fn add(&mut self, engine_key: &[u8], value_bytes: usize) {
+        let Some(key) = Key::from_engine_key(engine_key).map(|key| Key { sort_key: Bytes::new(), ..key }) else {
+            return;
+        };
+        if self.current.as_ref().is_some_and(|current| current.key != key) {
+            self.widest = core::mem::take(self).widest();
+        }
+        self.current.get_or_insert(WideKey { key, bytes: 0 }).bytes += (engine_key.len() + value_bytes) as u64;
+    }
+
+    fn widest(self) -> Option<WideKey> {
+        self.widest.into_iter().chain(self.current).max_by_key(|wide| wide.bytes)
+    }
 }
 
 /// Recomputes the digests of one hash bucket from its records, and corrects the stored digests if they differ.

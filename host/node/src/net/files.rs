@@ -10,6 +10,8 @@ const CONNECTIONS_MAX: u64 = 4_096;
 /// The limit on open files is split into this many equal parts. Each of the node's three listening ports gets one part.
 /// The store and the outgoing peer connections share the last part.
 const PARTS: u64 = 4;
+/// This many files of RocksDB hold 4 TB.
+const STORE_FILES_MAX: u64 = 1 << 16;
 
 /// The process's limit on open files. The first access raises the limit as far as the operating system allows.
 static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
@@ -31,6 +33,13 @@ static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
 /// files.
 pub fn files_max() -> u64 {
     *FILES_MAX
+}
+
+/// The most files that the store may keep open: half of what the ports leave.
+#[must_use]
+pub fn store_files_max() -> u32 {
+    let left = files_max().saturating_sub((PARTS - 1) * connections_max() as u64);
+    (left / 2).min(STORE_FILES_MAX) as u32
 }
 
 /// The most open connections on one port.

@@ -16,7 +16,7 @@ mod serve;
 pub use budget::{BudgetShare, BufferBudget};
 pub use call_limits::{CallLimits, INSTALL_TIMEOUT, RESTORE_BYTES_MAX};
 pub(crate) use files::explain_full;
-pub use files::files_max;
+pub use files::{files_max, store_files_max};
 pub use outgoing::Outgoing;
 pub(crate) use oversize::OversizedMessages;
 pub use serve::{PortOptions, serve_routes};

@@ -4,11 +4,13 @@
 //!   with at most one fsync. There is only one writer, so merges of a key never race.
 //! - On a machine with many cores, the sync thread does that fsync, while the writer merges the next group.
 //! - The reader threads serve the reads that clients wait for.
-//! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
+//! - While reads are slow, the writer thread and the reader threads hand them to many further threads.
+//! - The background threads read at a low priority, for anti-entropy, scrubs and scans.
 //! - The plugin threads call plugins for reads, for linearizable operations, and ahead of slow writes.
 
 mod digests;
 mod meta_cache;
+mod extra_readers;
 mod scrub;
 mod timing;
 mod parts;
@@ -26,7 +28,7 @@ pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
 pub use timing::StoreTimers;
 
-use crate::runtime::event::Event;
+use extra_readers::READS_MAX;
 use fair_queue::QueueLimit;
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
@@ -38,7 +40,6 @@ use plugin_pool::PluginPool;
 use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_read_jobs};
 use std::io;
 use std::mem;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -66,15 +67,9 @@ pub struct Disk {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Spawns a disk thread. If the thread panics, the node stops, because the jobs in its queue would never complete.
 fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + 'static) -> io::Result<JoinHandle<()>> {
     let parts = parts.clone();
-    let why = format!("the thread {name} panicked; this is a bug of my-key-store");
-    thread::Builder::new().name(name.to_owned()).spawn(move || {
-        if catch_unwind(AssertUnwindSafe(|| work(&parts))).is_err() {
-            drop(parts.events.blocking_send(Event::StoreBroken(why)));
-        }
-    })
+    thread::Builder::new().name(name.to_owned()).spawn(move || parts.stop_at_panic(work))
 }
 
 impl Disk {
@@ -96,10 +91,16 @@ impl Disk {
         for i in 0..plan.readers {
             let queue = Arc::clone(&read_queue);
             let timed = parts.for_reader();
-            threads.push(spawn(&format!("mks-reader-{i}"), &timed, move |parts| run_read_jobs(parts, &queue))?);
+            threads.push(spawn(&format!("mks-reader-{i}"), &timed, move |parts| {
+                run_read_jobs(parts, &queue, READS_MAX / plan.readers);
+            })?);
         }
         let (background, background_queue) = channel();
-        threads.push(spawn("mks-background", parts, move |parts| run_background_jobs(parts, &background_queue))?);
+        let background_queue = Arc::new(Mutex::new(background_queue));
+        for _ in 0..plan.background {
+            let queue = Arc::clone(&background_queue);
+            threads.push(spawn("mks-background", parts, move |parts| run_background_jobs(parts, &queue))?);
+        }
         for i in 0..fair_queue::THREADS {
             let plugins = Arc::clone(&plugins);
             threads.push(spawn(&format!("mks-plugin-{i}"), parts, move |parts| plugins.serve(parts))?);

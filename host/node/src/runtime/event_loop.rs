@@ -27,6 +27,7 @@ use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::job::{Done, HintCount, Job, PluginInput, PluginJob};
 use mks_logic::protocol::operation::OperationKind;
+use mks_os::lifecycle::Lifecycle;
 use mks_registry::{Logs, Shadows};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -108,6 +109,8 @@ pub struct EventLoopParts {
     pub state: Arc<ArcSwap<State>>,
     /// Where the event loop publishes its status snapshot, for the gRPC and HTTP handlers.
     pub view: Arc<ArcSwap<NodeView>>,
+    /// Brings the rates of a reloaded configuration.
+    pub lifecycle: Arc<Lifecycle>,
 }
 
 /// A client request that the node's state machine has not answered yet.
@@ -226,6 +229,9 @@ impl EventLoop {
                 () = self.addresses.update() => {}
                 () = wake.as_mut() => self.step(Input::Tick),
                 due = view.tick() => {
+                    if let Some(rates) = self.parts.lifecycle.new_rates.swap(None) {
+                        self.step(Input::Rates(*rates));
+                    }
                     self.publish();
                     self.speed.observe(self.parts.me, &self.parts.state.load(), &self.parts.view.load(), due.elapsed());
                 }
@@ -514,7 +520,11 @@ impl EventLoop {
             yielded_percent: 100 - node.background_percent(),
             sync: node.sync_stats(),
             disputed: node.disputed_keys(now.mono_us),
-            scrub: ScrubView { stats: node.scrub_stats(), faults: node.disk_faults().copied().collect() },
+            scrub: ScrubView {
+                stats: node.scrub_stats(),
+                faults: node.disk_faults().copied().collect(),
+                wide_keys: node.wide_keys().cloned().collect(),
+            },
             moves: node.moves(),
             gc: Some(node.gc_progress()),
             change: self.change,

@@ -3,6 +3,7 @@
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::node::{DiskFault, GcProgress, PeerDelay, ScrubStats, SyncStats};
 use mks_logic::protocol::job::HintCount;
+use mks_logic::protocol::job::WideKey;
 use mks_logic::replica::moves::Moving;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -92,6 +93,7 @@ pub struct ScrubView {
     pub stats: ScrubStats,
     /// The most recent cases of silent corruption, oldest first.
     pub faults: Vec<DiskFault>,
+    pub wide_keys: Vec<WideKey>,
 }
 
 /// The delays that have lasted long enough for a warning.

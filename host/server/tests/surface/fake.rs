@@ -328,7 +328,7 @@ fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) 
         ScrubStats { damaged: 1, findings: 1, restored: 1, records: 50, partitions: 16, ..ScrubStats::default() };
     let stats = ScrubStats { damaged: 2, findings: 2, waiting: 1, records: 80, ..before };
     let faults = vec![fault(1, 0xA, 1, Some(2_000)), fault(partition.map_or(15, |p| p.0), 0xB, 2, None)];
-    let scrub = ScrubView { stats, faults };
+    let scrub = ScrubView { wide_keys: Vec::new(), stats, faults };
     view.store(Arc::new(NodeView { scrub, ..NodeView::clone(&view.load()) }));
     let _ = started.send(ScrubStats { demanded: 16, ..before });
 }

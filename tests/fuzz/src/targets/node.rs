@@ -18,6 +18,7 @@ use mks_logic::protocol::message::{Message, Tag};
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::request::Request;
 use mks_logic::replica::Ports;
+use mks_logic::replica::scrub::StoredScrub;
 use mks_proto::v1::Frame;
 use mks_tests_sim::digests::SharedDigests;
 use mks_tests_sim::disk::Disk;
@@ -67,7 +68,7 @@ impl Harness {
             limits,
             gossip: GossipSettings::default(),
             seed: 1,
-            unverified: Vec::new(),
+            scrub: StoredScrub::default(),
         };
         let disk = Disk::default();
         let keyspaces = FORMED.all_copies_max();

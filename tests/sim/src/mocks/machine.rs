@@ -8,11 +8,12 @@ use bytes::Bytes;
 use mks_logic::cluster::access::Access;
 use mks_logic::cluster::{DiskHistory, DiskMark, LEVEL, State, Witness};
 use mks_logic::index::dots::DotAllocator;
-use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::model::time::Now;
 use mks_logic::node::Node;
 use mks_logic::protocol::job::WriteJob;
 use mks_logic::replica::Ports;
+use mks_logic::replica::scrub::StoredScrub;
 use mks_logic::salvage::Salvage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub struct Machine {
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
-    pub unverified: Vec<Key>,
+    pub scrub: StoredScrub,
     pub dots: DotAllocator,
     /// The node's mock plugins: conflict resolvers, CRDTs and inspectors.
     pub plugins: MockPlugins,
@@ -100,7 +101,7 @@ impl Machine {
             marks: DiskMarks::default(),
             damage: Damage::default(),
             digests: SharedDigests::default(),
-            unverified: Vec::new(),
+            scrub: StoredScrub::default(),
             dots: DotAllocator::default(),
             plugins: MockPlugins::Healthy,
             state,

@@ -91,6 +91,7 @@ static DIRECTED: &[Scenario] = &[
         ranges,
         &[Bug::RangeShort, Bug::RangeNoTombstones, Bug::RangeNoDigests, Bug::ScanSkipsBucket, Bug::ScanOldOwner],
     ),
+    scenario("sections", sections, &[Bug::SectionsSkipped]),
     scenario("gaps", gaps, &[Bug::OmissionUnreported, Bug::StaleGap]),
     scenario("watches", watches, &[Bug::FollowSkips, Bug::TokenAhead]),
     scenario("watched-deletes", watched_deletes, &[Bug::SinceEarly, Bug::PurgedUnseen]),
@@ -398,6 +399,12 @@ fn ranges(seed: u64) -> Plan {
 /// Ranges read one partition key, whose owners have missed writes and deletes.
 fn gaps(seed: u64) -> Plan {
     Plan { lists: true, keys: 5, ..stale_owners(seed) }
+}
+
+/// Only anti-entropy repairs missed writes, and each record of a bucket is a section.
+fn sections(seed: u64) -> Plan {
+    let limits = Limits { sync_message_bytes_max: 1, hint_bytes_max: 0, repairs_max: 0, ..usual_limits() };
+    Plan { lists: true, keys: 60, limits, ..stale_owners(seed) }
 }
 
 /// Clients watch keys that are written about once, so that no later change hides one that they have missed.

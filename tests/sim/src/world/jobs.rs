@@ -10,6 +10,7 @@ use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::Durability;
 use mks_logic::protocol::event::Input;
+use mks_logic::protocol::exchange::Found;
 use mks_logic::protocol::job::{
     Done, HintJob, HintOutcome, HintWork, Job, MoveJob, MoveOutcome, MoveWork, Outcome, PluginInput, PluginJob,
     PluginOutput, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork, WriteJob,
@@ -35,6 +36,12 @@ impl World {
                 self.mutate_commands(&mut job);
                 let mut done = job.run(self.machine(id).ports());
                 self.mutate_bound(id, &mut done);
+                if let Outcome::Compared(Found::Sketches { sketches, rest, .. }) = &mut done.outcome
+                    && self.sim.plan.mutation == Some(Mutation::SectionsSkipped)
+                {
+                    sketches.retain(|sketch| sketch.section.after.is_empty());
+                    rest.retain(|section| section.after.is_empty());
+                }
                 self.end_job(id, done);
             }
         }
@@ -182,7 +189,9 @@ impl World {
                 None
             }
             (HintWork::Keep(..), Some(Mutation::HintNotKept)) => Some(HintOutcome::Done),
-            (HintWork::Count, Some(Mutation::HintsForgotten)) => Some(HintOutcome::Counted(BTreeMap::new())),
+            (HintWork::Count { .. }, Some(Mutation::HintsForgotten)) => {
+                Some(HintOutcome::Counted { counts: BTreeMap::new(), next: None })
+            }
             _ => None,
         };
         let machine = self.machine(id);

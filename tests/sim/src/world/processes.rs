@@ -98,11 +98,11 @@ impl World {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);
         let opened = SharedDigests::open(&machine.disk, keyspaces)
-            .and_then(|digests| Ok((digests, scrub::unsure(&machine.disk)?)));
+            .and_then(|digests| Ok((digests, scrub::load(&machine.disk)?)));
         match opened {
-            Ok((digests, unsure)) => {
+            Ok((digests, scrub)) => {
                 machine.digests = digests;
-                machine.unverified = unsure;
+                machine.scrub = scrub;
                 true
             }
             Err(error) => {
@@ -118,8 +118,8 @@ impl World {
         let seed = self.node_rng.draw();
         let machine = self.machine(id);
         let boot_id = machine.boot_id;
-        let unverified = std::mem::take(&mut machine.unverified);
-        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, unverified }));
+        let scrub = std::mem::take(&mut machine.scrub);
+        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, scrub }));
         self.note(|| format!("{id} starts as {boot_id}"));
         self.show_disk(id);
         self.publish_state(id);

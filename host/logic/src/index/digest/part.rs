@@ -33,6 +33,13 @@ impl PartialEq for CompactDigests {
 impl Eq for CompactDigests {}
 
 impl CompactDigests {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Sparse(pairs) => pairs.capacity() * size_of::<(u16, u128)>(),
+            Self::Dense(digests) => digests.capacity() * size_of::<u128>(),
+        }
+    }
+
     /// Adds `digest` to the digest of `bucket`, with wrapping addition.
     pub(super) fn add(&mut self, bucket: u16, digest: u128) {
         let bucket = bucket % BUCKETS as u16;

@@ -4,7 +4,7 @@
 use super::page::{DigestPage, FLUSH_EVERY, PageId};
 use super::{Age, BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
 use crate::index::metadata::RecordMeta;
-use crate::model::id::{Epoch, Key, KeyspaceId, PartitionId};
+use crate::model::id::{Epoch, Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::Record;
 use crate::port::{Batch, Change, Durability, Read, Store, StoreError, Table};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -294,6 +294,21 @@ impl DigestTable {
         }
         let changed = deltas.into_iter().filter(|(_, digest)| *digest != 0);
         changed.map(|((keyspace, epoch), digest)| Delta { partition, keyspace, bucket, epoch, digest }).collect()
+    }
+
+    /// The sum of a bucket's digests over all keyspaces and epochs. `None` while a commit changes the bucket.
+    #[must_use]
+    pub fn bucket_sum(&self, Place { partition, bucket }: Place) -> Option<u128> {
+        let mut staged = self.staged.iter().flat_map(|staged| &staged.deltas);
+        let parts = self.of(partition).flat_map(|(_, page)| page.parts());
+        let sum = parts.fold(0u128, |sum, (_, digests)| sum.wrapping_add(digests.get(bucket)));
+        staged.all(|delta| (delta.partition, delta.bucket) != (partition, bucket)).then_some(sum)
+    }
+
+    /// The memory that the digests take.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.pages.values().flat_map(DigestPage::parts).map(|(_, digests)| digests.bytes() as u64).sum()
     }
 
     /// The distinct (partition, replication factor) pairs for which this node stores records.

@@ -133,6 +133,8 @@ pub(crate) struct Hints {
     queues: BTreeMap<NodeId, HintQueue>,
     bytes: u64,
     count_state: CountState,
+    /// The last hint that was counted, while further ones follow. No hint is removed until the count has ended.
+    counted_upto: Option<HintId>,
     jobs: BTreeMap<JobId, HintJobFor>,
     /// For each hint in flight: its original target, and the node that it was sent to. They differ if the partition has
     /// moved.
@@ -259,7 +261,7 @@ impl Hints {
     ) -> Option<(HintWaiter, WriteOutcome)> {
         let Some(purpose) = self.jobs.remove(&job) else { return impossible() };
         match (purpose, outcome) {
-            (HintJobFor::Count, HintOutcome::Counted(counts)) => self.on_counted(cx, counts),
+            (HintJobFor::Count, HintOutcome::Counted { counts, next }) => self.on_counted(cx, counts, next),
             (HintJobFor::Count, _) => {
                 self.count_state = CountState::RetryAt(cx.now.mono_us + cx.view.limits.hint_retry_ms * 1_000);
             }
@@ -296,10 +298,11 @@ impl Hints {
         }
     }
 
-    /// Adds the hints that were found on disk at startup to each owner's count of pending hints. They are counted
-    /// before any new hint is stored, so no hint counts twice.
-    fn on_counted(&mut self, cx: &mut NodeContext<'_>, counts: BTreeMap<NodeId, HintCount>) {
-        self.count_state = CountState::Done;
+    /// Adds the hints that were found on disk at startup to each owner's count of pending hints. A new hint counts
+    /// twice if a later part finds it. The delivery that finds no more hints corrects that.
+    fn on_counted(&mut self, cx: &mut NodeContext<'_>, counts: BTreeMap<NodeId, HintCount>, next: Option<HintId>) {
+        self.counted_upto = next;
+        self.count_state = if next.is_some() { CountState::NotStarted } else { CountState::Done };
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {
             let pending = &mut self.queues.entry(owner).or_default().pending;
             pending.oldest = if pending.count == 0 { oldest } else { pending.oldest.min(oldest) };
@@ -316,7 +319,10 @@ impl Hints {
     fn reconcile(&mut self, cx: &mut NodeContext<'_>) {
         if self.count_state == CountState::NotStarted {
             self.count_state = CountState::Running;
-            self.start_job(cx, HintJobFor::Count, HintWork::Count);
+            self.start_job(cx, HintJobFor::Count, HintWork::Count { after: self.counted_upto });
+        }
+        if self.counted_upto.is_some() {
+            return;
         }
         let gone = |(owner, queue): (&NodeId, &HintQueue)| {
             let gone = !cx.view.state.members.contains_key(owner) && queue.pending.counted == 0;
@@ -354,6 +360,7 @@ impl Hints {
     /// Whether a leaving node must still deliver hints. For an unreachable owner, it waits only for the hints that
     /// counted towards a write quorum.
     pub(crate) fn delay_leaving(&self, view: &NodeView) -> bool {
-        self.pending().any(|(owner, pending)| pending.counted > 0 || view.is_linked(owner))
+        self.counted_upto.is_some()
+            || self.pending().any(|(owner, pending)| pending.counted > 0 || view.is_linked(owner))
     }
 }

@@ -5,6 +5,7 @@
 //! `actions` executes them.
 
 mod fetch;
+mod wide_keys;
 mod actions;
 mod faults;
 mod schedule;
@@ -19,24 +20,29 @@ use crate::model::id::{BUCKETS, Key, NodeId, PartitionId, Place};
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
-use crate::protocol::job::{Checked, JobId, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::protocol::job::{Checked, JobId, Pass, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 use crate::protocol::message::Tag;
-use crate::replica::scrub::SUSPECTS_MAX;
+use crate::replica::scrub::{SUSPECTS_MAX, StoredScrub};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use faults::Faults;
 use fetch::Fetch;
+use wide_keys::WideKeys;
 
 /// Maximum number of damaged records that wait to be fetched from the other owners. The next full scrub finds the rest.
 const DAMAGED_KEPT: usize = 1_024;
 /// The minimum bytes that a scan is charged against the rate limit, to account for its seek.
 const SCAN_BYTES_MIN: usize = 4 << 10;
+/// A running pass stores its position this often, in microseconds.
+const SAVE_PERIOD_US: u64 = 30_000_000;
 
 /// Scrub statistics since this process started, for metrics and operators.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubStats {
     /// The number of completed full scrubs. Each reads all records of this node once.
     pub passes: u64,
+    /// When the last full scrub ended, also before a restart, in Unix milliseconds. Zero: none has.
+    pub last_pass_ms: u64,
     /// The number of partitions that the running full scrub has read.
     pub partitions_done: u64,
     /// Partitions that this node owns.
@@ -101,14 +107,6 @@ enum Action {
     HandOver { partition: PartitionId, copies: u8 },
 }
 
-/// The progress of a full scrub, which scans all of this node's records for corruption.
-#[derive(Clone, Copy, Debug)]
-struct Pass {
-    next: Place,
-    /// Partitions that are not completely scanned yet.
-    partitions_left: usize,
-}
-
 /// A record that fails its checksum.
 #[derive(Debug)]
 struct Damaged {
@@ -147,6 +145,10 @@ pub(crate) struct Scrubber {
     owned: BTreeSet<PartitionId>,
     pass: Option<Pass>,
     next_pass: MonoUs,
+    /// When the stored progress was last up to date.
+    saved_at: MonoUs,
+    must_save: bool,
+    wide_keys: WideKeys,
     /// The partition that the previous full scrub scanned last. The next scrub starts after it and wraps around. The
     /// value is random after a boot, so that a node that restarts often still scans all partitions.
     last_read: PartitionId,
@@ -154,6 +156,8 @@ pub(crate) struct Scrubber {
     requested: VecDeque<Place>,
     /// A scrub that an operator requested is in progress.
     operator_waits: bool,
+    /// The requested partitions are, or were, all that this node owns.
+    requested_all: bool,
     /// Buckets that looked damaged in a scan. A concurrent write may be the cause, so each needs a check.
     suspects: VecDeque<Place>,
     /// Disk jobs in progress.
@@ -170,11 +174,11 @@ pub(crate) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Creates the scrubber at startup. `restored` lists corrupt records that were replaced with other owners' copies
-    /// before the restart. Those copies may lack recent writes, so the scrubber must still check them.
-    pub(crate) fn new(restored: Vec<Key>) -> Self {
-        let restored = restored.into_iter().map(|key| Restored { key, writes_end: MonoUs::MAX, is_compared: false });
-        Self { restored: restored.collect(), ..Self::default() }
+    /// Creates the scrubber at startup. It continues its pass, and checks the unverified records.
+    pub(crate) fn new(StoredScrub { unverified, progress }: StoredScrub) -> Self {
+        let stats = ScrubStats { last_pass_ms: progress.ended_ms, ..ScrubStats::default() };
+        let restored = unverified.into_iter().map(|key| Restored { key, writes_end: MonoUs::MAX, is_compared: false });
+        Self { restored: restored.collect(), pass: progress.pass, stats, ..Self::default() }
     }
 
     /// Whether scrub found corruption in this hash bucket, and anti-entropy has not yet repaired it.
@@ -206,6 +210,11 @@ impl Scrubber {
             || self.fetches.values().any(|fetch| is_there(&fetch.key))
             || self.restored.iter().any(|restored| is_there(&restored.key))
             || self.is_replacing(is_there)
+    }
+
+    /// Forgets the wait that an earlier rate has caused.
+    pub(crate) fn reset_budget(&mut self) {
+        self.budget = Budget::default();
     }
 
     pub(crate) fn stats(&self) -> ScrubStats {
@@ -251,6 +260,7 @@ impl Scrubber {
             }
         }
         self.requested.retain(|place| owned.contains(&place.partition));
+        self.wide_keys.retain(|place| owned.contains(&place.partition));
         self.suspects.retain(|place| owned.contains(&place.partition));
         self.distrusted.retain(|partition, _| owned.contains(partition));
         let stays = |restored: &Restored| owned.contains(&restored.key.place(state.partition_bits).partition);
@@ -264,6 +274,7 @@ impl Scrubber {
 
     /// Queues an operator's scrub of one partition, or of all partitions of this node if `None`.
     fn request(&mut self, partition: Option<PartitionId>) {
+        self.requested_all |= partition.is_none() && !self.owned.is_empty();
         for owned in &self.owned {
             let is_wanted = partition.is_none_or(|wanted| wanted == *owned);
             if is_wanted && !self.requested.iter().any(|place| place.partition == *owned) {
@@ -308,7 +319,7 @@ impl Scrubber {
             }
             // A `Trust` job removes the on-disk "unverified" marks of repaired records. Do not retry it if it fails.
             // The only cost is that this node checks those records again after a restart.
-            (ScrubWork::Trust { .. }, _) => None,
+            (ScrubWork::Trust { .. } | ScrubWork::Save(_), _) => None,
         }
     }
 
@@ -325,6 +336,7 @@ impl Scrubber {
             _ => {
                 self.stats.failed += 1;
                 self.requested.clear();
+                self.requested_all = false;
                 self.spend(cx, SCAN_BYTES_MIN << 8);
             }
         }
@@ -336,19 +348,30 @@ impl Scrubber {
         }
         self.stats.records += scanned.records;
         self.stats.bytes += scanned.bytes;
-        self.spend(cx, SCAN_BYTES_MIN.max(scanned.bytes as usize));
+        self.spend(cx, SCAN_BYTES_MIN.max((scanned.bytes + scanned.bytes_again) as usize));
+        self.wide_keys.scanned(place, scanned, cx.view.state.partition_bits);
         if let Some(requested) = self.requested.front_mut().filter(|requested| **requested == place) {
             match scanned.next {
                 Some(next) => requested.bucket = next,
                 None => drop(self.requested.pop_front()),
+            }
+            if self.requested.is_empty() && core::mem::take(&mut self.requested_all) {
+                self.note_full_pass(cx);
             }
         } else if let Some(pass) = self.pass.filter(|pass| pass.next == place) {
             self.pass = self.pass_after(pass, scanned.next);
             if self.pass.is_none() {
                 self.stats.passes += 1;
                 self.last_read = place.partition;
+                self.note_full_pass(cx);
             }
+            self.must_save |= cx.now.mono_us >= self.saved_at + SAVE_PERIOD_US;
         }
+    }
+
+    fn note_full_pass(&mut self, cx: &NodeContext<'_>) {
+        self.stats.last_pass_ms = cx.view.cluster_time(cx.now).unix_ms();
+        self.must_save = true;
     }
 
     /// Returns the next position of a full scrub, or `None` after the last partition. The position is `next_bucket` if

@@ -13,6 +13,7 @@ use crate::protocol::job::Outcome;
 use crate::protocol::message::{ReadOutcome, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
+use crate::replica::scrub::StoredScrub;
 use crate::testing::{FIRST, TALLIES, done, formed, key, owners, version};
 use bytes::Bytes;
 
@@ -204,7 +205,7 @@ fn an_answer_to_the_previous_process_is_ignored() {
         limits: Limits::default(),
         gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
-        unverified: Vec::new(),
+        scrub: StoredScrub::default(),
     });
     after.set_state(&state);
     for peer in [N2, N3] {

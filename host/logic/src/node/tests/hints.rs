@@ -338,8 +338,25 @@ fn a_hint_that_the_owner_refuses_permanently_is_dropped() {
 fn stored_hints_are_counted_once_at_startup() {
     let mut solo = Solo::new(1, Limits::default());
     let out = solo.set_state(&formed(3, (3, 2, 2)));
-    assert!(matches!(&out[..], [Effect::Disk(Job::Hint(job)), ..] if job.work == HintWork::Count), "{out:?}");
+    assert!(
+        matches!(&out[..], [Effect::Disk(Job::Hint(job)), ..] if job.work == HintWork::Count { after: None }),
+        "{out:?}"
+    );
     assert_eq!(solo.set_state(&formed(3, (3, 2, 2))), []);
+}
+
+#[test]
+fn many_stored_hints_are_counted_in_parts_and_then_delivered() {
+    let value = "v".repeat(400 << 10);
+    let Fixture { disk, .. } = Fixture::with_hints(Limits::default(), &[value.as_str(); 7]);
+    let mut fixture = Fixture { solo: Solo::new(1, Limits::default()), disk };
+    let out = fixture.solo.set_state(&formed(3, (3, 2, 2)));
+    let [Effect::Disk(Job::Hint(first)), ..] = &out[..] else { panic!("{out:?}") };
+    let outcome = hint::work(&fixture.disk, std::slice::from_ref(first)).remove(0);
+    let rest = fixture.solo.feed(done(first.job, Outcome::Hinted(outcome)));
+    assert_eq!((fixture.pending(), fixture.link(true).len()), (3, 0));
+    fixture.work(rest);
+    assert!(fixture.pending() == 7 && !fixture.after(1_000).is_empty());
 }
 
 #[test]

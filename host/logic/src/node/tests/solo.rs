@@ -12,6 +12,7 @@ use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::request::Request;
+use crate::replica::scrub::StoredScrub;
 use crate::testing::{FakeResolver, done};
 use std::sync::Arc;
 
@@ -33,7 +34,8 @@ impl Solo {
     /// Creates a node that has no cluster state yet. Both its node id and its boot id are `me`.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
         let (boot_id, gossip) = (u128::from(me), GossipSettings::default());
-        let node = Node::new(NodeOptions { me: NodeId(me), boot_id, limits, gossip, seed: 1, unverified: Vec::new() });
+        let node =
+            Node::new(NodeOptions { me: NodeId(me), boot_id, limits, gossip, seed: 1, scrub: StoredScrub::default() });
         Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }
     }
 

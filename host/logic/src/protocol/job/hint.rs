@@ -49,8 +49,8 @@ pub struct HintJob {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all jobs store a hint")]
 pub enum HintWork {
-    /// Count the stored hints of each owner. The node requests this once, before other work on hints.
-    Count,
+    /// Count a part of the stored hints, from the one after `after` on. The node counts them all once, at its start.
+    Count { after: Option<HintId> },
     /// Store a hint with this durability.
     Keep(Hint, Durability),
     /// Read the next hints for an owner.
@@ -71,8 +71,8 @@ pub enum HintWork {
 /// The result of a disk job on the stored hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HintOutcome {
-    /// The totals of the stored hints for each owner.
-    Counted(BTreeMap<NodeId, HintCount>),
+    /// The totals of the stored hints for each owner. The count goes on after the hint `next`.
+    Counted { counts: BTreeMap<NodeId, HintCount>, next: Option<HintId> },
     /// The hint was stored, or the hints were removed.
     Done,
     /// The next batch of stored hints for an owner. An empty batch means that no hints are left.

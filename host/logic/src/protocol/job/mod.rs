@@ -19,7 +19,7 @@ pub use pack::{PackJob, PackOutcome};
 pub use paxos::{Action, BoundJob, Command, DecideJob, Decided, Decision, Draft};
 pub use plugin::{PluginInput, PluginJob, PluginOutput};
 pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, ReceiptJob, WriteJob};
-pub use scrub::{Checked, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
+pub use scrub::{Checked, Pass, Scanned, ScrubJob, ScrubOutcome, ScrubProgress, ScrubWork, WideKey};
 
 use crate::model::id::Key;
 use crate::model::time::Hlc;
@@ -75,7 +75,7 @@ pub enum Queue {
     Maintenance,
     /// The queue for store reads that a client waits for. They run on a reader thread.
     Read,
-    /// The queue for background reads of the store. They run on a low-priority thread, so they never delay a client's
+    /// The queue for background reads of the store. They run on low-priority threads, so they never delay a client's
     /// read.
     Background,
     /// The queue for the plugin calls that clients' reads need. These calls have their own threads.
@@ -146,7 +146,9 @@ impl Job {
             Self::Pack(_) => Queue::Background,
             Self::Scrub(job) => match job.work {
                 ScrubWork::Scan { .. } => Queue::Background,
-                ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
+                ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } | ScrubWork::Save(_) => {
+                    Queue::Maintenance
+                }
             },
             Self::Move(job) => match job.work {
                 // These jobs must not delay writes, and listing partitions can be slow after a large delete.
@@ -185,7 +187,7 @@ impl Job {
             }
             Self::Scrub(job) => match job.work {
                 ScrubWork::Restore { key, .. } => Some(key),
-                ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => None,
+                ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } | ScrubWork::Save(_) => None,
             },
             Self::Move(job) => match job.work {
                 // Report no changed keys when deleting the data of a dropped partition or keyspace. Clients' watches on

@@ -1,7 +1,7 @@
 //! Jobs that verify the records on this node's disk, and restore damaged ones.
 
 use super::JobId;
-use crate::model::id::{Key, PartitionId};
+use crate::model::id::{Key, PartitionId, Place};
 use crate::model::record::Record;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -35,6 +35,33 @@ pub enum ScrubWork {
     /// A request to note on disk that anti-entropy has checked these repaired records, so that a restart does not
     /// repeat the check.
     Trust { keys: Vec<Key> },
+    /// Store the progress, so that a restart continues there.
+    Save(ScrubProgress),
+}
+
+/// The position of a full scrub, which scans all of this node's records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Pass {
+    pub next: Place,
+    /// Partitions that are not completely scanned yet.
+    pub partitions_left: usize,
+}
+
+/// How far the periodic scrub has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ScrubProgress {
+    /// `None` between two passes.
+    pub pass: Option<Pass>,
+    /// When the last full pass ended, in Unix milliseconds. Zero: none has.
+    pub ended_ms: u64,
+}
+
+/// The stored size of all records of one partition key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct WideKey {
+    /// Its sort key is empty.
+    pub key: Key,
+    pub bytes: u64,
 }
 
 /// The result of a disk job of scrub.
@@ -46,6 +73,7 @@ pub enum ScrubOutcome {
     /// compared the new record with those owners.
     Restored,
     Trusted,
+    Saved,
     /// The engine can't read a hash bucket of the partition, because one of the engine's files is corrupt.
     Unreadable {
         bucket: u16,
@@ -61,6 +89,10 @@ pub struct Scanned {
     pub records: u64,
     /// The total size of the scanned records.
     pub bytes: u64,
+    /// The size of the records that were read again, because a write had met the scan.
+    pub bytes_again: u64,
+    /// The largest of the scanned partition keys.
+    pub widest: Option<WideKey>,
     /// The hash bucket at which the next scan starts. `None`: the scan reached the end of the partition.
     pub next: Option<u16>,
     /// The hash buckets whose records did not match their stored digests. A concurrent write can also cause a mismatch.

@@ -72,21 +72,20 @@ pub(super) struct WorkingCopy {
 }
 
 impl WorkingCopy {
-    pub(super) fn open(ports: Ports<'_>, key: Bytes, first: usize, job: &WriteJob) -> Self {
+    /// `stored` is the metadata of the record, or why it can't be read.
+    pub(super) fn open(
+        ports: Ports<'_>,
+        key: Bytes,
+        stored: Result<RecordMeta, Refused>,
+        first: usize,
+        job: &WriteJob,
+    ) -> Self {
         let copies = ports.digests.copies(job.key.keyspace);
-        let (meta, mut failed) = match ports.meta_cache.get(&key) {
-            Some(meta) => (meta, None),
-            None => match read(ports.store, &key) {
-                Ok(record) => {
-                    let meta = RecordMeta::of(&record);
-                    ports.meta_cache.put(&key, meta.clone());
-                    (meta, None)
-                }
-                // With N = 1, no other owner can restore a damaged record. So a client's write overwrites the damaged
-                // record.
-                Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
-                Err(refused) => (RecordMeta::default(), Some(refused)),
-            },
+        let (meta, mut failed) = match stored {
+            Ok(meta) => (meta, None),
+            // With N = 1, no other owner can restore a damaged record. So a client's write overwrites it.
+            Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
+            Err(refused) => (RecordMeta::default(), Some(refused)),
         };
         if copies.is_none() {
             // Refuse writes to an unknown keyspace, because anti-entropy has no digests to track its records.

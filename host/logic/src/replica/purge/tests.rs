@@ -4,7 +4,7 @@ use crate::model::context::Context;
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use crate::model::version::Version;
 use crate::port::{Read, Store};
-use crate::protocol::job::{Hint, HintJob, HintWork, JobId, WriteJob};
+use crate::protocol::job::{Hint, HintId, HintJob, HintWork, JobId, WriteJob};
 use crate::replica::{hint, merge_writes};
 use crate::testing::{
     ALONE, CARTS, Disk, FIRST, FakeResolver, LWW, LWW_PLUGIN, PARTITION_BITS, WORDS, formed, job, key, version,

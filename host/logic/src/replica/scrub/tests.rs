@@ -4,7 +4,7 @@ use super::*;
 use crate::index::digest::{Age, BucketDigests, Range};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::port::{Read as _, Store};
+use crate::port::{Batch, Read as _, Store, StoreStats, Visit};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use crate::replica::{find, merge_writes};
@@ -181,4 +181,62 @@ fn a_damaged_record_of_a_dropped_keyspace_is_deleted_without_a_copy() {
     assert_eq!(replace(Record::default()), ScrubOutcome::Restored);
     assert_eq!(disk.get(Table::Records, &engine_key).unwrap(), None);
     assert_eq!(disk.get(Table::Digests, &[QUARANTINE, &engine_key[..]].concat()).unwrap(), None);
+}
+
+/// A disk on which a client overwrites `key` during each scan, unless that reads a snapshot.
+struct Busy<'a>(&'a Disk, Key);
+
+impl crate::port::Read for Busy<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.0.get(table, key)
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.0.scan(table, start, end, visit)?;
+        let at = 1_000 + self.0.stats().batches;
+        let jobs = [WriteJob { fresh: false, ..job(&self.1, version(2, at, Hlc(at), Some("later"))) }];
+        assert_eq!(merge_writes(self.0.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
+        Ok(())
+    }
+}
+
+impl Store for Busy<'_> {
+    fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.0.apply(batch, durability)
+    }
+
+    fn snapshot(&self) -> Box<dyn crate::port::Read + Send + '_> {
+        self.0.snapshot()
+    }
+
+    fn stats(&self) -> StoreStats {
+        self.0.stats()
+    }
+}
+
+#[test]
+fn a_write_during_a_scan_costs_the_writer_no_check_and_hides_no_loss() {
+    let (disk, hot) = (filled(), Key { sort_key: "hot".into(), ..key("key 7") });
+    let Place { partition, bucket } = hot.place(PARTITION_BITS);
+    let busy = Busy(&disk, hot);
+    let scan = || match scan(Ports { store: &busy, ..disk.ports(&FakeResolver::Work) }, partition, bucket) {
+        ScrubOutcome::Scanned(scanned) => (scanned.suspects, scanned.bytes_again > 0),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(scan(), (vec![], true));
+    let lost = Change::Delete { table: Table::Records, key: key("key 7").engine_key(PARTITION_BITS).into() };
+    disk.apply(vec![lost], Durability::Sync).unwrap();
+    assert_eq!(scan(), (vec![bucket], true));
+}
+
+#[test]
+fn a_scan_names_the_partition_key_with_the_most_bytes() {
+    let disk = filled();
+    for at in 1..=3 {
+        let item = Key { sort_key: vec![at as u8].into(), ..key("key 7") };
+        let jobs = [WriteJob { fresh: false, ..job(&item, version(2, at, Hlc(at), Some("v"))) }];
+        merge_writes(disk.ports(&FakeResolver::Work), &jobs);
+    }
+    let widest = scan_from(&disk, key("key 7").place(PARTITION_BITS).partition, 0).widest.unwrap();
+    assert!(widest.key == key("key 7") && widest.bytes > 4 * 40, "{widest:?}");
 }

@@ -17,6 +17,7 @@ fn by_kind(stats: ScrubStats) -> [u64; KINDS.len()] {
 pub(super) struct Counters {
     faults: [Counter; KINDS.len()],
     passes: Counter,
+    last_pass: Gauge<u64, AtomicU64>,
     records: Counter,
     bytes: Counter,
     restored: Counter,
@@ -37,6 +38,11 @@ impl Counters {
                 |kind| [("kind", kind.name())],
             ),
             passes: counter(r, "scrub_passes", "Completed passes over all records of this node"),
+            last_pass: gauge(
+                r,
+                "scrub_last_pass_seconds",
+                "Unix time in seconds at which the last full pass ended, or 0",
+            ),
             records: counter(r, "scrub_records", "Records checked"),
             bytes: counter(r, "scrub_bytes", "Size of the records checked, bytes"),
             restored: counter(r, "scrub_mended", "Damaged records restored from other owners"),
@@ -57,6 +63,7 @@ impl Counters {
         self.records.inc_by(now.records - before.records);
         self.bytes.inc_by(now.bytes - before.bytes);
         self.restored.inc_by(now.restored - before.restored);
+        self.last_pass.set(now.last_pass_ms / 1_000);
         self.waiting.set(now.waiting);
         self.done.set(now.partitions_done);
         self.partitions.set(now.partitions);

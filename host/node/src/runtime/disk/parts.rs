@@ -12,6 +12,7 @@ use mks_logic::protocol::job::{Done, Job, Outcome};
 use mks_logic::replica::{MetaCache, Ports};
 use mks_os::clock::NodeClock;
 use mks_registry::Shadows;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc;
@@ -69,6 +70,16 @@ impl DiskParts {
             types: &*self.types,
             inspectors: &*self.inspectors,
             partition_bits: self.partition_bits,
+        }
+    }
+
+    /// Runs `work`. If it panics, the node stops, because its jobs would never complete.
+    pub(super) fn stop_at_panic(&self, work: impl FnOnce(&Self)) {
+        if catch_unwind(AssertUnwindSafe(|| work(self))).is_err() {
+            let thread = std::thread::current();
+            let why =
+                format!("the thread {} panicked; this is a bug of my-key-store", thread.name().unwrap_or_default());
+            drop(self.events.blocking_send(Event::StoreBroken(why)));
         }
     }
 

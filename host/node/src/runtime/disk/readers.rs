@@ -1,11 +1,14 @@
-//! The disk threads that only read: the reader threads and the background thread.
+//! The disk threads that only read: the reader threads and the background threads.
 
+use super::extra_readers::{ExtraReaders, ReadTime};
 use super::parts::{DiskParts, total_if_doubled};
 use mks_logic::protocol::job::{Done, Job};
 use mks_os::priority;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
+use std::time::Instant;
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
 pub(super) const DISPATCH_READS_MAX: usize = 16;
@@ -21,22 +24,46 @@ pub(super) const fn is_point_read(job: &Job) -> bool {
 }
 
 /// The main loop of a reader thread. Runs the reads that clients wait for, until the node stops.
-pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>) {
+pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>, extra_threads_max: usize) {
+    let (extra, shared) = (ExtraReaders::new(extra_threads_max), Arc::new((parts.clone(), ReadTime::default())));
+    let time = &shared.1;
     while let Some(mut group) = next_group(queue) {
         if let Some(page) = group.pop_if(|job| !is_point_read(job))
             && !parts.run(page)
         {
             return;
         }
-        let done: Vec<Done> = group.into_iter().map(|job| job.run(parts.ports())).collect();
-        let failed = done.iter().filter(|done| done.outcome.store_failed()).count();
-        if let Some(failed) = total_if_doubled(&FAILED_READS, failed as u64) {
-            tracing::error!(failed, "records can't be read from the disk; this node does not serve them");
+        let mut done = Vec::with_capacity(group.len());
+        for job in group {
+            if time.is_slow() {
+                let shared = Arc::clone(&shared);
+                extra.spawn(move || {
+                    shared.0.stop_at_panic(|parts| _ = report(parts, vec![read(parts, &shared.1, job)]));
+                });
+            } else {
+                done.push(read(parts, time, job));
+            }
         }
-        if !done.is_empty() && !parts.report(done) {
+        if !done.is_empty() && !report(parts, done) {
             return;
         }
     }
+}
+
+fn read(parts: &DiskParts, time: &ReadTime, job: Job) -> Done {
+    let began = Instant::now();
+    let done = job.run(parts.ports());
+    time.observe(began.elapsed());
+    done
+}
+
+/// Returns false if the calling thread must stop.
+fn report(parts: &DiskParts, done: Vec<Done>) -> bool {
+    let failed = done.iter().filter(|done| done.outcome.store_failed()).count();
+    if let Some(failed) = total_if_doubled(&FAILED_READS, failed as u64) {
+        tracing::error!(failed, "records can't be read from the disk; this node does not serve them");
+    }
+    parts.report(done)
 }
 
 /// Waits for disk jobs, and collects a batch of single-key reads. Any other kind of job ends the batch.
@@ -52,8 +79,9 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
     Some(group)
 }
 
-/// The main loop of the background thread. Runs disk reads at a low CPU priority, until the node stops.
-pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
+/// The main loop of a background thread. Runs disk reads at a low CPU priority, until the node stops.
+pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Job>>) {
     priority::lower();
-    while queue.recv().is_ok_and(|job| parts.run(job)) {}
+    let next = || queue.lock().recv();
+    while next().is_ok_and(|job| parts.run(job)) {}
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::observe::metrics::Metrics;
+use crate::runtime::event::Event;
 use bytes::Bytes;
 use mks_logic::index::digest::DigestTable;
 use mks_logic::model::context::Context;

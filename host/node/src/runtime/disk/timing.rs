@@ -1,7 +1,8 @@
-//! Times the calls of the store, including those that have not returned.
+//! Times the calls of the store, including those that have not returned. Overlaps reads that are slow.
 
+use super::extra_readers::{ExtraReaders, READS_MAX, ReadTime};
 use bytes::Bytes;
-use mks_logic::port::{Batch, Durability, EngineMemory, Read, Store, StoreError, StoreStats, Table, Visit};
+use mks_logic::port::{Batch, Durability, EngineMemory, Read, Store, StoreError, StoreStats, Table, Visit, VisitValue};
 use mks_logic::protocol::timing::DiskDelay;
 use parking_lot::Mutex;
 use std::mem::take;
@@ -42,9 +43,9 @@ impl StoreTimers {
 }
 
 fn timed(store: &Arc<dyn Store>, timers: &mut Vec<Arc<CallTimer>>) -> Arc<dyn Store> {
-    let timer = Arc::default();
-    timers.push(Arc::clone(&timer));
-    Arc::new(TimedStore { store: Arc::clone(store), timer })
+    let store = TimedStore::new(Arc::clone(store));
+    timers.push(Arc::clone(&store.timer));
+    Arc::new(store)
 }
 
 #[derive(Debug, Default)]
@@ -91,9 +92,16 @@ impl Drop for RunningCall<'_> {
 struct TimedStore {
     store: Arc<dyn Store>,
     timer: Arc<CallTimer>,
+    /// The time of the reads of `get_each`.
+    read_time: Arc<ReadTime>,
+    extra_readers: ExtraReaders,
 }
 
 impl TimedStore {
+    fn new(store: Arc<dyn Store>) -> Self {
+        Self { store, timer: Arc::default(), read_time: Arc::default(), extra_readers: ExtraReaders::new(READS_MAX) }
+    }
+
     /// Times the wait for each entry of a scan. Neither many entries nor a slow visitor mean that the disk is slow.
     fn time_entries<T>(&self, visit: Visit<'_>, scan: impl FnOnce(Visit<'_>) -> T) -> T {
         let mut call = Some(self.timer.start());
@@ -110,6 +118,27 @@ impl Read for TimedStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let _call = self.timer.start();
         self.store.get(table, key)
+    }
+
+    fn get_each(&self, table: Table, keys: &[Bytes], visit: VisitValue<'_>) {
+        if keys.is_empty() {
+            return;
+        }
+        let (store, timer, read_time) = (Arc::clone(&self.store), Arc::clone(&self.timer), Arc::clone(&self.read_time));
+        let get = move |key: &[u8]| {
+            let call = timer.start();
+            let value = store.get(table, key);
+            read_time.observe(call.began.elapsed());
+            value
+        };
+        for (at, key) in keys.iter().enumerate() {
+            if self.read_time.is_slow() && at + 1 < keys.len() {
+                return self.extra_readers.get_each(&keys[at..], get, &mut |later, value| visit(at + later, value));
+            }
+            if visit(at, get(key)).is_break() {
+                return;
+            }
+        }
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
@@ -180,10 +209,52 @@ mod tests {
         assert_eq!(timer.take_longest(), Duration::ZERO);
     }
 
+    /// A store whose reads take 2 ms. It notes the threads that read.
+    #[derive(Default)]
+    struct SlowStore(Mutex<Vec<std::thread::ThreadId>>);
+
+    impl Read for SlowStore {
+        fn get(&self, _: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            self.0.lock().push(std::thread::current().id());
+            std::thread::sleep(Duration::from_millis(2));
+            Ok(Some(Bytes::copy_from_slice(key)))
+        }
+
+        fn scan(&self, _: Table, _: &[u8], _: Option<&[u8]>, _: Visit<'_>) -> Result<(), StoreError> {
+            unreachable!("the test only gets")
+        }
+    }
+
+    impl Store for SlowStore {
+        fn apply(&self, _: Batch, _: Durability) -> Result<(), StoreError> {
+            unreachable!("the test only gets")
+        }
+
+        fn snapshot(&self) -> Box<dyn Read + Send + '_> {
+            unreachable!("the test only gets")
+        }
+
+        fn stats(&self) -> StoreStats {
+            StoreStats::default()
+        }
+    }
+
+    #[test]
+    fn the_writer_hands_slow_reads_to_other_threads() {
+        let (slow, mut values) = (Arc::new(SlowStore::default()), Vec::new());
+        let keys = Vec::from_iter((0..200).map(|byte| Bytes::from(vec![byte])));
+        TimedStore::new(Arc::clone(&slow) as _).get_each(Table::Records, &keys, &mut |at, value| {
+            values.push((at, value.unwrap().unwrap()));
+            ControlFlow::Continue(())
+        });
+        assert_eq!(values, Vec::from_iter(keys.into_iter().enumerate()));
+        assert!(slow.0.lock().iter().filter(|reader| **reader == std::thread::current().id()).count() <= 2);
+    }
+
     #[test]
     fn a_scan_is_timed_only_outside_its_visitor() {
         let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
-        let store = TimedStore { store: mks_store::open(&options).unwrap(), timer: Arc::default() };
+        let store = TimedStore::new(mks_store::open(&options).unwrap());
         let running = || store.timer.0.lock().running.len();
         let mut inside = None;
         let mut visit = |_: &[u8], _: &[u8]| {

@@ -1,5 +1,6 @@
 //! Warnings about the disk and the store.
 
+mod ceilings;
 pub(super) mod rebuilds;
 
 use crate::service::handle::Handle;
@@ -18,7 +19,11 @@ pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
     let corrupt = corrupt.or_else(|| handle.lifecycle.rebuilt_after.load_full().map(healed));
     let corrupt = corrupt.map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
     let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
-    [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow].into_iter().flatten().collect()
+    [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow]
+        .into_iter()
+        .flatten()
+        .chain(ceilings::warnings(handle, &store))
+        .collect()
 }
 
 fn space(handle: &Handle, DiskSpace { free_bytes, reserve_bytes }: DiskSpace) -> Option<Warning> {

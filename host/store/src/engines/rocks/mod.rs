@@ -27,9 +27,6 @@ use view::View;
 /// Limit of the total size of the WAL files, bytes. It bounds the replay at startup.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 
-/// Maximum number of files that RocksDB keeps open.
-const FILES_MAX: i32 = 512;
-
 /// Number of full memtables of one table at which RocksDB stalls writers.
 const MEMTABLES_MAX: i32 = 4;
 
@@ -132,7 +129,7 @@ fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     database.create_if_missing(mode == OpenMode::Create);
     database.create_missing_column_families(mode != OpenMode::Existing);
     database.set_max_background_jobs(i32::try_from(options.workers.max(2)).unwrap_or(i32::MAX));
-    database.set_max_open_files(FILES_MAX);
+    database.set_max_open_files(i32::try_from(options.files_max).unwrap_or(i32::MAX));
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
     // Replay the WAL up to the first invalid record. The store's own startup check detects if synced writes were lost.
     let recovery = if is_strict { DBRecoveryMode::PointInTime } else { DBRecoveryMode::SkipAnyCorruptedRecord };

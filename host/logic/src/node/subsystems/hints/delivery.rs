@@ -65,7 +65,11 @@ impl Hints {
         let deliverable =
             self.queues.get(&owner).is_some_and(|queue| Self::is_deliverable(cx.view, owner, &queue.pending));
         let Some(queue) = self.queues.get_mut(&owner) else { return };
-        if queue.phase != DeliveryPhase::Idle || queue.at > cx.now.mono_us || !deliverable {
+        if queue.phase != DeliveryPhase::Idle
+            || queue.at > cx.now.mono_us
+            || !deliverable
+            || self.counted_upto.is_some()
+        {
             return;
         }
         queue.phase = DeliveryPhase::Loading;
@@ -310,6 +314,7 @@ impl Subsystem for Hints {
 
     fn next_wake(&self, view: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
         let due = |(owner, queue): (&NodeId, &HintQueue)| match queue.phase {
+            DeliveryPhase::Idle if self.counted_upto.is_some() => None,
             DeliveryPhase::Idle => Self::is_deliverable(view, *owner, &queue.pending).then_some(queue.at),
             DeliveryPhase::Sent => Some(queue.at),
             DeliveryPhase::Loading | DeliveryPhase::Removing => None,

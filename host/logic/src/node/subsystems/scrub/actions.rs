@@ -9,13 +9,17 @@ use crate::node::shared::jobs::JobFor;
 use crate::node::shared::view::NodeView;
 use crate::node::subsystems::Subsystem;
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Job, JobId, ScrubOutcome};
+use crate::protocol::job::{Job, JobId, ScrubOutcome, WideKey};
 use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
 
 impl Scrubber {
     /// The latest faults of this node's disk, the oldest first.
     pub(crate) fn disk_faults(&self) -> impl Iterator<Item = &DiskFault> {
         self.faults.iter()
+    }
+
+    pub(crate) fn wide_keys(&self) -> impl Iterator<Item = &WideKey> {
+        self.wide_keys.iter()
     }
 
     fn execute(cx: &mut NodeContext<'_>, neighbors: &mut dyn ScrubNeighbors, action: Action) {

@@ -1,13 +1,13 @@
 //! Schedules the tasks of the scrubber.
 
 use super::fetch::FETCHES_MAX;
-use super::{Action, Pass, Scrubber};
+use super::{Action, Scrubber};
 use crate::model::id::{PartitionId, Place};
 use crate::model::limits::Limits;
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::node::subsystems::agenda::{self, Due};
-use crate::protocol::job::{ScrubJob, ScrubWork};
+use crate::protocol::job::{Pass, ScrubJob, ScrubProgress, ScrubWork};
 use crate::protocol::message::Tag;
 
 #[derive(Debug)]
@@ -23,6 +23,8 @@ enum Task {
     CompareRestored,
     /// Remove the on-disk "unverified" marks of repaired records, now that anti-entropy has brought them up to date.
     TrustComplete,
+    /// Store the progress.
+    Save,
     /// Reread a bucket that looked damaged in a scan, to rule out a concurrent write as the cause.
     CheckSuspect,
     /// Check stored records for corruption, starting at this partition and bucket.
@@ -44,8 +46,9 @@ impl Scrubber {
         let restored = self.restored.iter().find(|restored| !restored.is_compared);
         let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
+        let save = self.must_save.then_some(Due { at: 0, task: Task::Save });
         let read = self.next_read(limits);
-        late.chain(fetch).chain(compare).chain(compare_restored).chain(trust).chain(read)
+        late.chain(fetch).chain(compare).chain(compare_restored).chain(trust).chain(save).chain(read)
     }
 
     /// The scrubber's next disk read. Buckets that looked damaged come first, then scrubs that an operator requested,
@@ -62,8 +65,8 @@ impl Scrubber {
         }
         let within_budget = self.budget.ready_at(limits.scrub_bytes_per_second);
         match self.pass {
+            _ if self.owned.is_empty() => None,
             Some(pass) => Some(Due { at: within_budget, task: Task::Scan(pass.next) }),
-            None if self.owned.is_empty() => None,
             None => Some(Due { at: self.next_pass.max(within_budget), task: Task::StartPass }),
         }
     }
@@ -115,6 +118,11 @@ impl Scrubber {
                 let is_any = !keys.is_empty();
                 is_any.then(|| self.disk_job(cx, ScrubWork::Trust { keys }))
             }
+            Task::Save => {
+                (self.must_save, self.saved_at) = (false, cx.now.mono_us);
+                let progress = ScrubProgress { pass: self.pass, ended_ms: self.stats.last_pass_ms };
+                Some(self.disk_job(cx, ScrubWork::Save(progress)))
+            }
             Task::CheckSuspect => {
                 let Place { partition, bucket } = self.suspects.pop_front()?;
                 Some(self.disk_job(cx, ScrubWork::Check { partition, bucket }))
@@ -123,6 +131,7 @@ impl Scrubber {
             Task::StartPass => {
                 let next = Place { partition: self.partition_after(self.last_read)?, bucket: 0 };
                 self.next_pass = cx.now.mono_us + cx.view.limits.scrub_period_ms * 1_000;
+                self.saved_at = cx.now.mono_us;
                 self.pass = Some(Pass { next, partitions_left: self.owned.len() });
                 None
             }

@@ -376,3 +376,31 @@ fn a_repair_that_waits_for_one_owner_does_not_compare_the_others_again() {
     cluster.advance(1_000);
     assert!(!is_waiting(&cluster));
 }
+
+#[test]
+fn a_pass_goes_on_after_a_restart_and_its_end_is_remembered() {
+    // Each scan counts as 4 KiB, so a pass takes minutes.
+    let limits =
+        Limits { scrub_period_ms: 1_000, scrub_bytes_per_second: 200, background_percent_min: 100, ..limits() };
+    let mut cluster = equal(&limits);
+    while stats(&cluster, 2).partitions_done < stats(&cluster, 2).partitions / 2 || stats(&cluster, 2).records == 0 {
+        cluster.advance(1_000);
+    }
+    cluster.restart(2, &limits);
+    while stats(&cluster, 2).passes == 0 {
+        cluster.advance(1_000);
+    }
+    let after = stats(&cluster, 2);
+    assert!(after.records < KEYS && after.last_pass_ms > 0, "{after:?}");
+    cluster.restart(2, &limits);
+    assert_eq!(stats(&cluster, 2).last_pass_ms, after.last_pass_ms);
+}
+
+#[test]
+fn a_new_rate_applies_at_once() {
+    let mut cluster = equal(&Limits { scrub_period_ms: 1_000, scrub_bytes_per_second: 1, ..limits() });
+    cluster.advance(2_000);
+    cluster.feed(NodeId(2), Input::Rates(Limits::default().rates()));
+    cluster.advance(2_000);
+    assert_eq!([1, 2].map(|id| stats(&cluster, id).passes > 0), [false, true]);
+}
