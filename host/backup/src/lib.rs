@@ -23,7 +23,8 @@ mod create;
 mod tests;
 
 pub use create::Created;
-pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, SourceError};
+pub use create::segment::Segmented;
+pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, Segment, SourceError};
 pub use delete::Deleted;
 pub use delete::holds::{Hold, Holder};
 pub use delete::retention::Retention;
@@ -32,7 +33,8 @@ pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, Sto
 pub use format::codec::FORMAT;
 pub use format::layout::{LATEST, ObjectId};
 pub use format::manifest::{
-    Lacking, Manifest, Object, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals,
+    Lacking, Manifest, Object, Pages, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary,
+    Totals,
 };
 pub use repository::{Listing, Repository, Unfinished};
 pub use target::{Credentials, Target};

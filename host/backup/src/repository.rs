@@ -5,12 +5,12 @@ use crate::files::{Files, RetryPolicy, each, unless_damaged};
 use crate::format::codec::Codec;
 use crate::format::header::{HEADER_BYTES_MAX, Header};
 use crate::format::layout::{BACKUPS, HEADER, IDENTITY, LATEST, Part, check_name, manifest_path, parse_id};
-use crate::format::manifest::{Manifest, Summary};
+use crate::format::manifest::{Manifest, Pages, Summary};
 use crate::format::parts::Attempt;
 use crate::store::{self, Store};
 use crate::system::random_id;
 use crate::target::Target;
-use futures_util::TryStreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,7 +165,7 @@ impl Repository {
     /// One damaged header must not cost all backups. A manifest that the key decodes proves the key.
     async fn rebuild_header(&self) -> Result<Option<Header>> {
         for name in self.files.names(BACKUPS).await?.into_iter().take(16) {
-            match self.read_manifest(&name).await {
+            match self.read_head(&name).await {
                 Ok(Some(Manifest { cluster, .. })) => {
                     return Ok(Some(Header { cluster, key_id: self.files.codec.key_id.clone() }));
                 }
@@ -177,6 +177,23 @@ impl Repository {
     }
 
     pub(crate) async fn read_manifest(&self, name: &str) -> Result<Option<Manifest>> {
+        let Some(mut manifest) = self.read_head(name).await? else { return Ok(None) };
+        let Some(Pages { objects, .. }) = manifest.pages.clone() else { return Ok(Some(manifest)) };
+        let mut pages = each(objects, |page| self.files.read_object(page, Ok));
+        while let Some(page) = pages.next().await {
+            match page {
+                Ok(page) if manifest.add_page(&page).is_some() => {}
+                Ok(_) => return Err(Error::damaged(&manifest_path(name), "one of its pages is malformed")),
+                // A delete removes the manifest before its pages.
+                Err(_) if self.read_head(name).await?.is_none_or(|now| now.id != manifest.id) => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        manifest.check(name).map(|()| Some(manifest))
+    }
+
+    /// Reads the file of a manifest. If that has pages, the result lacks its runs.
+    pub(crate) async fn read_head(&self, name: &str) -> Result<Option<Manifest>> {
         let manifest: Option<Manifest> = self.files.read(&manifest_path(name)).await?;
         manifest.map(|manifest| manifest.check(name).map(|()| manifest)).transpose()
     }
@@ -190,10 +207,14 @@ impl Repository {
     }
 
     /// Gives each manifest to `visit`, and returns the unreadable ones. Keeps only a few in memory.
-    pub(crate) async fn visit_manifests(&self, mut visit: impl FnMut(Manifest)) -> Result<Vec<(String, Error)>> {
+    pub(crate) async fn visit_manifests(&self, visit: impl FnMut(Manifest)) -> Result<Vec<(String, Error)>> {
+        self.visit(true, visit).await
+    }
+
+    async fn visit(&self, with_pages: bool, mut visit: impl FnMut(Manifest)) -> Result<Vec<(String, Error)>> {
         let names = self.files.names(BACKUPS).await?.into_iter().collect();
         let mut manifests = each(names, |name: String| async move {
-            match self.read_manifest(&name).await {
+            match if with_pages { self.read_manifest(&name).await } else { self.read_head(&name).await } {
                 Err(error) if !error.is_of_one_file() => Err(error),
                 read => Ok((name, read)),
             }
@@ -215,7 +236,7 @@ impl Repository {
     pub async fn list(&self) -> Result<Listing> {
         let parts = self.files.parts().await?;
         let mut listing = Listing::default();
-        listing.unreadable = self.visit_manifests(|manifest| listing.backups.push(manifest.summary())).await?;
+        listing.unreadable = self.visit(false, |manifest| listing.backups.push(manifest.summary())).await?;
         listing.backups.sort_by_key(|backup| (backup.sequence, backup.began_ms));
         for name in parts.into_keys() {
             if !listing.has_manifest(&name) {

@@ -3,6 +3,7 @@
 mod costs;
 mod creating;
 mod incomplete;
+mod large;
 mod losses;
 mod manual;
 mod parameters;

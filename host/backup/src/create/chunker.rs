@@ -1,8 +1,9 @@
 //! Cuts the records of a range of buckets into runs and objects.
 //!
 //! A run ends at the first bucket boundary after [`ObjectSizes::target`]. A run that an earlier backup had stays whole
-//! up to [`ObjectSizes::max`], so that a changed key costs one object. A bucket above that size gets several objects.
-//! Their boundaries depend on the keys (content-defined chunking), so that an insert does not move all later ones.
+//! up to [`ObjectSizes::max`], so that a changed key costs one object. A bucket above that size gets several objects,
+//! which from format 3 on are runs of their own: its *sections*. Their boundaries depend on the keys (content-defined
+//! chunking), so that an insert does not move all later ones.
 
 use crate::format::codec::{Codec, OBJECT_BYTES_MAX, to_postcard};
 use crate::format::manifest::{Object, Patching, StoredRun};
@@ -21,10 +22,12 @@ pub(crate) struct ObjectSizes {
     pub(crate) max: usize,
     /// A smaller run gets no index, because a patch would save too little.
     pub(crate) indexed_min: usize,
+    /// The most objects that the file of a manifest or of a claim names. It is a number, not a size.
+    pub(crate) named_max: usize,
 }
 
 impl ObjectSizes {
-    pub(crate) const DEFAULT: Self = Self { target: 4 << 20, max: 16 << 20, indexed_min: 8 << 10 };
+    pub(crate) const DEFAULT: Self = Self { target: 4 << 20, max: 16 << 20, indexed_min: 8 << 10, named_max: 500_000 };
 }
 
 /// A checked record from the cluster.
@@ -79,7 +82,7 @@ pub(crate) trait RecordSink: Send + 'static {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ChunkMode {
+pub(crate) enum ChunkMode {
     /// The range is a known run, and stays one object if it can.
     Whole,
     /// Runs end at bucket boundaries.
@@ -93,6 +96,7 @@ pub(crate) struct Chunker {
     codec: Arc<Codec>,
     sizes: ObjectSizes,
     mode: ChunkMode,
+    has_sections: bool,
     /// The records of the next object, and their size.
     items: Vec<CheckedRecord>,
     bytes: usize,
@@ -120,15 +124,17 @@ impl Chunker {
         sizes: ObjectSizes,
         partition: u16,
         buckets: Range<u16>,
-        is_known_run: bool,
+        mode: ChunkMode,
+        has_sections: bool,
     ) -> Self {
         Self {
             codec,
             sizes,
-            mode: if is_known_run { ChunkMode::Whole } else { ChunkMode::Buckets },
+            mode,
+            has_sections,
             items: Vec::new(),
             bytes: 0,
-            open: StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None },
+            open: StoredRun::new(partition, buckets),
             index: RunIndex::new(),
             runs: Vec::new(),
             ready: Vec::new(),
@@ -198,14 +204,26 @@ impl Chunker {
         let (object, file) = encode_records(&self.codec, content, &items);
         self.open.objects.push(object);
         self.ready.push((object, file));
+        if let (ChunkMode::Within(bucket), Some(last), true) = (self.mode, items.last(), self.has_sections) {
+            let section = self.take_run(self.open.buckets.start);
+            let section_end = Some([&last.key[..], &[0]].concat());
+            self.runs.push(StoredRun { buckets: bucket..bucket + 1, section_end, ..section });
+        }
     }
 
     /// Ends the open run before the bucket `end`, and opens the next one there.
     fn end_run(&mut self, end: u16) {
         self.end_object();
+        let run = self.take_run(end);
+        if !run.objects.is_empty() {
+            self.runs.push(run);
+        }
+    }
+
+    fn take_run(&mut self, end: u16) -> StoredRun {
         let partition = self.open.partition;
         let buckets = end..self.open.buckets.end;
-        let next = StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None };
+        let next = StoredRun::new(partition, buckets);
         let mut run = std::mem::replace(&mut self.open, next);
         run.buckets.end = end;
         if let [only] = run.objects[..]
@@ -215,9 +233,7 @@ impl Chunker {
             run.patching = Some(Patching { index, patched: None });
             self.ready.push((index, file));
         }
-        if !run.objects.is_empty() {
-            self.runs.push(run);
-        }
+        run
     }
 }
 

@@ -1,6 +1,6 @@
 //! Copies what has changed from a cluster into objects, one keyspace and partition at a time.
 
-use super::chunker::{CheckedRecord, Chunker, ObjectSizes, RecordSink, encode_object};
+use super::chunker::{CheckedRecord, ChunkMode, Chunker, ObjectSizes, RecordSink, encode_object};
 use super::patcher::RunPatcher;
 use super::source::{BackupSource, CreateOptions, OnProgress, Progress, SourceError};
 use crate::error::{Error, ErrorKind, Result, shown};
@@ -8,7 +8,7 @@ use crate::files::{Files, Inventory, RetryPolicy};
 use crate::format::catalog::{Catalog, PluginInfo};
 use crate::format::codec::OBJECT_BYTES_MAX;
 use crate::format::layout::ObjectId;
-use crate::format::manifest::{Object, StoredPlugin, StoredRun};
+use crate::format::manifest::{Manifest, Object, Pages, StoredPlugin, StoredRun};
 use crate::format::parts::KeyspaceSlice;
 use crate::object::RecordChecker;
 use crate::system::{blocking, now_ms, random_id};
@@ -21,6 +21,7 @@ use mks_pacing::TokenBucket;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::slice;
 use std::time::{Duration, Instant};
 
 /// The progress of a backup, and the callback that gets it.
@@ -60,7 +61,7 @@ pub(crate) struct PartitionCopier<'a, S> {
     pub(crate) files: &'a Files,
     pub(crate) meter: &'a ProgressMeter,
     source: &'a S,
-    sizes: ObjectSizes,
+    pub(crate) sizes: ObjectSizes,
     /// Makes each owner compare a partition with the others again before it answers.
     attempt: u64,
     without_regions: Vec<String>,
@@ -79,6 +80,9 @@ struct SliceInProgress {
     what: String,
     partition: u16,
     sizes: ObjectSizes,
+    has_sections: bool,
+    /// The storage keys to which reads are limited, while one section is read.
+    section: Option<Range<Bytes>>,
     slice: KeyspaceSlice,
 }
 
@@ -172,32 +176,36 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
         let Some(answer) = self.pack(&what, &asked).await? else { return Ok(None) };
         let indexed_min = if catalog.allows_format_2() { self.sizes.indexed_min } else { usize::MAX };
         let slice = KeyspaceSlice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
-        let mut reading = SliceInProgress { what, partition, sizes: ObjectSizes { indexed_min, ..self.sizes }, slice };
-        let described = |run: &StoredRun| Run {
-            buckets: run.buckets.clone(),
-            digest: run.digest,
-            has_index: run.patching.is_some(),
+        let (sizes, has_sections) = (ObjectSizes { indexed_min, ..self.sizes }, catalog.allows_format_3());
+        let mut reading = SliceInProgress { what, partition, sizes, has_sections, section: None, slice };
+        // The sections of a bucket are planned together, because an owner has one digest for all.
+        let groups: Vec<&[StoredRun]> = known.runs.chunk_by(|a, b| a.buckets == b.buckets).collect();
+        let described = |group: &&[StoredRun]| Run {
+            buckets: group[0].buckets.clone(),
+            digest: group.iter().fold(0, |sum, run| sum.wrapping_add(run.digest)),
+            has_index: group[0].patching.is_some() || group[0].section_end.is_some(),
         };
-        let runs: Vec<Run> = known.runs.iter().map(described).collect();
+        let runs: Vec<Run> = groups.iter().map(described).collect();
         let mut has_read = false;
         for step in plan(&runs, &answer.digests) {
-            let is_present = |index: usize| self.has_runs(&known.runs[index..=index]);
             let stored = match step {
-                Step::Reuse(index) if is_present(index) => {
-                    reading.slice.runs.push(known.runs[index].clone());
+                Step::Reuse(index) if self.has_runs(groups[index]) => {
+                    reading.slice.runs.extend_from_slice(groups[index]);
                     continue;
                 }
-                Step::Patch(index) if is_present(index) => {
-                    self.patch(&mut reading, &known.runs[index], &answer.digests).await?
+                Step::Reuse(index) | Step::Patch(index) if groups[index][0].section_end.is_some() => {
+                    self.patch_sections(&mut reading, groups[index]).await?
+                }
+                Step::Patch(index) if self.has_runs(groups[index]) => {
+                    self.patch(&mut reading, &groups[index][0], &answer.digests).await?
                 }
                 // The same records give the same objects, which repairs the earlier backups too.
-                Step::Reuse(index) | Step::Patch(index) => {
-                    self.store(&mut reading, runs[index].buckets.clone(), true).await?
-                }
+                Step::Reuse(index) | Step::Patch(index) => self.store_again(&mut reading, &groups[index][0]).await?,
                 Step::Read(buckets) => {
                     let overlaps = |run: &&Run| run.buckets.start < buckets.end && buckets.start < run.buckets.end;
                     let is_known_run = runs.iter().filter(overlaps).count() == 1;
-                    self.store(&mut reading, buckets, is_known_run).await?
+                    let mode = if is_known_run { ChunkMode::Whole } else { ChunkMode::Buckets };
+                    self.store(&mut reading, buckets, mode).await?
                 }
             };
             if stored.is_none() {
@@ -208,15 +216,45 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
         Ok(Some((reading.slice, has_read)))
     }
 
+    /// Reads the sections of a bucket one by one, and stores what has changed in each.
+    async fn patch_sections(&self, reading: &mut SliceInProgress, sections: &[StoredRun]) -> Result<Option<()>> {
+        let (partition, buckets) = (PartitionId(reading.partition), &sections[0].buckets);
+        let mut start = partition.bucket_start(buckets.start);
+        for (at, run) in sections.iter().enumerate() {
+            let end = run.section_end.clone().filter(|_| at + 1 < sections.len());
+            let end = end.map_or_else(|| partition.bucket_start(buckets.end), Bytes::from);
+            reading.section = Some(std::mem::replace(&mut start, end.clone())..end);
+            let stored = if self.has_runs(slice::from_ref(run)) {
+                // Any other digest than the stored one makes the patcher read the section.
+                self.patch(reading, run, &[(buckets.start, !run.digest)]).await?
+            } else {
+                self.store_again(reading, run).await?
+            };
+            if stored.is_none() {
+                return Ok(None);
+            }
+        }
+        reading.section = None;
+        Ok(Some(()))
+    }
+
+    async fn store_again(&self, reading: &mut SliceInProgress, run: &StoredRun) -> Result<Option<()>> {
+        let Some(keys) = reading.section.clone() else {
+            return self.store(reading, run.buckets.clone(), ChunkMode::Whole).await;
+        };
+        let before = reading.slice.runs.len();
+        let stored = self.store(reading, run.buckets.clone(), ChunkMode::Within(run.buckets.start)).await?;
+        if let Some(last) = reading.slice.runs[before..].last_mut() {
+            last.section_end = Some(keys.end.into());
+        }
+        Ok(stored)
+    }
+
     /// Stores all records of `buckets` as new runs.
-    async fn store(
-        &self,
-        reading: &mut SliceInProgress,
-        buckets: Range<u16>,
-        is_known_run: bool,
-    ) -> Result<Option<()>> {
+    async fn store(&self, reading: &mut SliceInProgress, buckets: Range<u16>, mode: ChunkMode) -> Result<Option<()>> {
         let codec = self.files.codec.clone();
-        let chunker = Chunker::new(codec, reading.sizes, reading.partition, buckets.clone(), is_known_run);
+        let has_sections = reading.has_sections || reading.section.is_some();
+        let chunker = Chunker::new(codec, reading.sizes, reading.partition, buckets.clone(), mode, has_sections);
         let Some(mut chunker) = self.read(reading, buckets, chunker).await? else { return Ok(None) };
         let mut chunker = blocking(move || {
             chunker.finish();
@@ -244,11 +282,12 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
             let sizes = reading.sizes;
             if let Some((patched, objects)) = blocking(move || patcher.finish(&codec, sizes)).await {
                 self.upload_all(reading, objects).await?;
-                reading.slice.runs.push(patched);
+                let section_end = reading.section.as_ref().map(|keys| keys.end.to_vec());
+                reading.slice.runs.push(StoredRun { section_end, ..patched });
                 return Ok(Some(()));
             }
         }
-        self.store(reading, run.buckets.clone(), true).await
+        self.store_again(reading, run).await
     }
 
     /// Reads `buckets` page by page into `sink`, and uploads the objects that it makes meanwhile.
@@ -261,7 +300,11 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
         let keyspace = KeyspaceId(reading.slice.keyspace);
         let partition = PartitionId(reading.partition);
         let mut checker = RecordChecker::new(keyspace, partition, buckets.clone());
-        let mut next = Some(Pack::records(self.attempt, keyspace, partition, buckets));
+        let mut first = Pack::records(self.attempt, keyspace, partition, buckets);
+        if let Some(Range { start, end }) = reading.section.clone() {
+            (first.span.start, first.span.end) = (start, end);
+        }
+        let mut next = Some(first);
         while let Some(pack) = next.filter(|_| !sink.has_given_up()) {
             let Some(page) = self.pack(&reading.what, &pack).await? else { return Ok(None) };
             if page.rest.as_ref().is_some_and(|rest| *rest <= pack.span.start) {
@@ -333,6 +376,18 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
             all.bytes_sent += bytes;
         });
         Ok(bytes)
+    }
+
+    /// Stores the runs of `manifest` as pages.
+    pub(crate) async fn store_pages(&self, manifest: &Manifest) -> Result<Pages> {
+        let mut objects = Vec::new();
+        for content in manifest.page_contents(self.sizes.target) {
+            let codec = self.files.codec.clone();
+            let (object, file) = blocking(move || encode_object(&codec, &content)).await;
+            self.upload(object, file).await?;
+            objects.push(object);
+        }
+        Ok(Pages { objects, totals: manifest.totals() })
     }
 
     /// Stores the component of a plugin. Returns the plugin and the bytes sent, or `None` if it was removed.

@@ -2,7 +2,7 @@
 
 use super::begin::StartedBackup;
 use super::copier::PartitionCopier;
-use super::source::{BackupSource, CreateOptions};
+use super::source::{BackupSource, CreateOptions, Segment};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
 use crate::format::catalog::{Catalog, Definition, PluginInfo};
@@ -12,6 +12,7 @@ use crate::format::parts::{Checkpoint, KeyspaceSlice};
 use crate::system::now_ms;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::OnceLock;
 
 /// Each partition in flight holds about one object in memory, and the file that is made of it.
@@ -38,6 +39,10 @@ pub(crate) struct ManifestDraft {
     /// The plugins that have an object, by hash.
     stored_plugins: BTreeMap<[u8; 32], StoredPlugin>,
     plugin_bytes_sent: u64,
+    /// While this call reads only one segment of the partitions.
+    pub(crate) segment: Option<Segment>,
+    /// The partitions that a segment has finished.
+    finished: BTreeSet<u16>,
     pub(crate) remarks: Vec<String>,
 }
 
@@ -66,6 +71,8 @@ impl ManifestDraft {
             entries: BTreeMap::new(),
             stored_plugins: BTreeMap::new(),
             plugin_bytes_sent: 0,
+            segment: None,
+            finished: BTreeSet::new(),
             remarks: Vec::new(),
         };
         draft.leave_out_regions(&options.without_regions)?;
@@ -175,21 +182,24 @@ impl ManifestDraft {
         }
     }
 
-    /// Takes over the runs of a checkpoint. They are compared with the cluster again, which may have later writes.
-    fn reuse_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint) {
+    /// Takes over the runs of a checkpoint. They are compared with the cluster again, which may have later writes,
+    /// unless they are final in the attempt of this call's segment.
+    fn reuse_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint, attempt: u128) {
+        let is_current = self.segment.is_some() && checkpoint.is_final && checkpoint.attempt == attempt;
+        self.finished.extend(is_current.then_some(partition));
         let ids = self.keyspace_ids();
         for slice in checkpoint.slices {
             let is_valid = u32::from(partition) < self.partitions()
                 && are_valid_runs(&slice.runs, self.catalog.partition_bits)
                 && slice.runs.iter().all(|run| run.partition == partition);
             if is_valid && ids.contains(&slice.keyspace) {
-                self.entries.insert((partition, slice.keyspace), DraftSlice { slice, is_current: false });
+                self.entries.insert((partition, slice.keyspace), DraftSlice { slice, is_current });
             }
         }
     }
 
     /// Takes over the checkpoints of the unfinished backup `name`.
-    pub(crate) async fn reuse_checkpoints(&mut self, files: &Files, name: &str) -> Result<()> {
+    pub(crate) async fn reuse_checkpoints(&mut self, files: &Files, name: &str, attempt: u128) -> Result<()> {
         let parts = files.parts().await?.remove(name).unwrap_or_default();
         let partition = |part| if let Part::Checkpoint(partition) = part { Some(partition) } else { None };
         let mut reads = each(parts.into_iter().filter_map(partition).collect(), |partition| async move {
@@ -197,7 +207,7 @@ impl ManifestDraft {
         });
         while let Some((partition, checkpoint)) = reads.try_next().await? {
             if let Some(checkpoint) = checkpoint {
-                self.reuse_checkpoint(partition, checkpoint);
+                self.reuse_checkpoint(partition, checkpoint, attempt);
             }
         }
         Ok(())
@@ -210,7 +220,21 @@ impl ManifestDraft {
         };
         let is_pending =
             |partition: &u16| self.catalog.keyspaces.iter().any(|keyspace| !is_done(*partition, keyspace.id));
-        (0..self.partitions()).map(|partition| partition as u16).filter(is_pending).collect()
+        self.own_partitions().map(|partition| partition as u16).filter(is_pending).collect()
+    }
+
+    fn own_partitions(&self) -> Range<u64> {
+        let all = self.partitions().into();
+        self.segment.map_or(0..all, |segment| segment.share_of(all))
+    }
+
+    /// The number of partitions that no segment has finished.
+    pub(crate) fn unfinished_partitions(&self) -> u32 {
+        (0..self.partitions()).filter(|partition| !self.finished.contains(&(*partition as u16))).count() as u32
+    }
+
+    pub(crate) const fn allows_format_3(&self) -> bool {
+        self.catalog.allows_format_3()
     }
 
     fn pending_plugins<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> Vec<PluginInfo> {
@@ -245,8 +269,8 @@ impl ManifestDraft {
         started: &StartedBackup,
     ) -> Result<()> {
         let pending = self.pending_partitions(copier);
-        let all = self.partitions();
-        let done = self.partitions() - pending.len() as u32;
+        let all = self.own_partitions().count() as u32;
+        let done = all - pending.len() as u32;
         copier.meter.update(|progress| {
             progress.partitions = all;
             progress.partitions_done = done;
@@ -318,8 +342,10 @@ impl ManifestDraft {
                 Err(error) => return Err(error),
             }
         }
-        if has_read {
-            let checkpoint = Checkpoint { attempt: started.attempt.id, slices: slices.clone() };
+        // Other segments learn from a checkpoint that the partition is finished.
+        if has_read || self.segment.is_some() {
+            let is_final = self.segment.is_some();
+            let checkpoint = Checkpoint { attempt: started.attempt.id, slices: slices.clone(), is_final };
             copier.files.write(&Part::Checkpoint(partition).path(&started.name), checkpoint).await?;
         }
         Ok((partition, slices))
@@ -362,6 +388,7 @@ impl ManifestDraft {
             users: self.catalog.users.clone().filter(|_| is_encrypted),
             lacking: if self.catalog.allows_format_2() { self.lacking.clone() } else { Vec::new() },
             validators: self.validators().collect(),
+            pages: None,
         };
         manifest.bytes_reused = manifest.totals().stored_bytes.saturating_sub(bytes_sent);
         manifest

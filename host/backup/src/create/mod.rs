@@ -6,12 +6,13 @@ mod patcher;
 mod copier;
 mod begin;
 mod draft;
+pub(crate) mod segment;
 
 use crate::delete::lease::{DualClockTime, wait_for_deletes};
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{RetryPolicy, unless_damaged};
 use crate::format::layout::{DELETED, LATEST, Part, check_name, manifest_path};
-use crate::format::manifest::{Lacking, Manifest};
+use crate::format::manifest::{Lacking, Manifest, Object};
 use crate::format::parts::Claim;
 use crate::repository::{Listing, Repository};
 use crate::system::{now_ms, random_id};
@@ -58,13 +59,18 @@ impl Repository {
         options: &CreateOptions,
         sizes: ObjectSizes,
     ) -> Result<Created> {
+        let (this, meter) = self.for_create(options)?;
+        let created = this.run(&PartitionCopier::new(&this.files, &meter, source, options, sizes), options).await;
+        created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
+    }
+
+    /// Checks the options. Returns a repository that waits as they say, and the meter to which it reports.
+    fn for_create(&self, options: &CreateOptions) -> Result<(Self, Arc<ProgressMeter>)> {
         check_options(options)?;
         let meter = Arc::new(ProgressMeter::new(options.progress.clone()));
         let waits = meter.clone();
         let on_wait = Arc::new(move |reason| waits.update(|progress| progress.waiting = reason));
-        let this = self.with_retries(RetryPolicy { limit: options.patience, on_wait });
-        let created = this.run(&PartitionCopier::new(&this.files, &meter, source, options, sizes), options).await;
-        created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
+        Ok((self.with_retries(RetryPolicy { limit: options.patience, on_wait }), meter))
     }
 
     async fn run<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>, options: &CreateOptions) -> Result<Created> {
@@ -82,21 +88,32 @@ impl Repository {
         copier.take_inventory().await?;
         draft.store_plugins(copier).await?;
         draft.store_partitions(copier, &started).await?;
+        self.finish(copier, draft, (&started, &listing), options).await
+    }
+
+    /// Stores what `draft` still lacks, writes the manifest, and removes the temporary files.
+    async fn finish<S: BackupSource>(
+        &self,
+        copier: &PartitionCopier<'_, S>,
+        mut draft: ManifestDraft,
+        (started, listing): (&StartedBackup, &Listing),
+        options: &CreateOptions,
+    ) -> Result<Created> {
         draft.refresh_catalog(&copier.catalog().await?)?;
-        let claim = Part::Claim(random_id()).path(&started.name);
+        let mut claims = Vec::new();
         // The backup is safe without these steps, so they get no time for retries.
         let without_retries = self.with_retries(RetryPolicy::of(Duration::ZERO));
-        let manifest = match self.commit(copier, &mut draft, &started, &claim).await {
+        let manifest = match self.commit(copier, &mut draft, started, &mut claims).await {
             Ok(manifest) => manifest,
             Err(error) => {
-                let _ = without_retries.abandon(&started, &claim, &error).await;
+                let _ = without_retries.abandon(started, &claims, &error).await;
                 return Err(error);
             }
         };
         let lacking = draft.lacking().to_vec();
         let mut remarks = draft.remarks;
         if let Err(error) =
-            self.with_retries(RetryPolicy::of(options.patience / 20)).remove_temporary_files(&started, &listing).await
+            self.with_retries(RetryPolicy::of(options.patience / 20)).remove_temporary_files(started, listing).await
         {
             remarks.push(format!("the backup is complete, but some of its temporary files remain: {}", error.problem));
         }
@@ -121,7 +138,7 @@ impl Repository {
             }
         }
         for name in started.replaces.iter().chain([&started.name]) {
-            draft.reuse_checkpoints(&self.files, name).await?;
+            draft.reuse_checkpoints(&self.files, name, started.attempt.id).await?;
         }
         Ok(())
     }
@@ -132,15 +149,26 @@ impl Repository {
         copier: &PartitionCopier<'_, S>,
         draft: &mut ManifestDraft,
         started: &StartedBackup,
-        claim: &str,
+        claims: &mut Vec<String>,
     ) -> Result<Manifest> {
         for _ in 0..ROUNDS_MAX {
             draft.store_plugins(copier).await?;
             draft.store_partitions(copier, started).await?;
             let mut manifest = draft.manifest(started, self.key_id().is_some());
             manifest.check(&started.name)?;
-            self.files.write(claim, Claim(manifest.objects().map(|object| object.id).collect())).await?;
-            if self.has_all_objects(copier, draft).await? {
+            if draft.allows_format_3() && manifest.needs_pages(copier.sizes.named_max) {
+                manifest.pages = Some(copier.store_pages(&manifest).await?);
+            }
+            let ids = Vec::from_iter(manifest.objects().map(|object| object.id));
+            let named_max = copier.sizes.named_max;
+            // A backup without objects needs a claim too, because a delete waits for it.
+            for at in 0..ids.len().div_ceil(named_max).max(1) {
+                claims.extend((at == claims.len()).then(|| Part::Claim(random_id()).path(&started.name)));
+                self.files
+                    .write(&claims[at], Claim(ids.iter().skip(at * named_max).take(named_max).copied().collect()))
+                    .await?;
+            }
+            if self.has_all_objects(copier, draft, manifest.page_objects()).await? {
                 self.files.flush().await?;
                 manifest.ended_ms = manifest.ended_ms.max(now_ms());
                 return self.write_manifest(copier, draft, started, manifest.clone()).await.map(|()| manifest);
@@ -156,10 +184,11 @@ impl Repository {
         &self,
         copier: &PartitionCopier<'_, S>,
         draft: &ManifestDraft,
+        pages: &[Object],
     ) -> Result<bool> {
         wait_for_deletes(&self.files, self.lease).await?;
         copier.take_inventory().await?;
-        Ok(draft.is_complete(copier))
+        Ok(draft.is_complete(copier) && pages.iter().all(|page| copier.has_object(page)))
     }
 
     async fn write_manifest<S: BackupSource>(
@@ -170,7 +199,8 @@ impl Repository {
         manifest: Manifest,
     ) -> Result<()> {
         let path = manifest_path(&started.name);
-        let file = self.files.encode(&path, manifest).await?;
+        let pages = manifest.page_objects().to_vec();
+        let file = self.files.encode(&path, manifest.stored_form()).await?;
         let checked = DualClockTime::now();
         self.check_not_deleted(started).await?;
         if !self.files.put_new(&path, file).await? {
@@ -179,7 +209,7 @@ impl Repository {
         // A delete of this backup waits only for the lease time. After that, it may have removed the objects.
         if checked.elapsed() > self.lease / 2
             && self.is_deleted(started).await?
-            && !self.has_all_objects(copier, draft).await?
+            && !self.has_all_objects(copier, draft, &pages).await?
         {
             self.files.remove(&path).await?;
             return Err(deleted_error());
@@ -198,16 +228,18 @@ impl Repository {
             return Ok(());
         }
         // Another call for the same backup removes the attempt when it has finished.
-        Err(if self.read_manifest(&started.name).await?.is_some() { exists_error() } else { deleted_error() })
+        Err(if self.read_head(&started.name).await?.is_some() { exists_error() } else { deleted_error() })
     }
 
-    /// Removes the claim of a call that failed. Also removes the checkpoints if no call can resume from them.
-    async fn abandon(&self, started: &StartedBackup, claim: &str, error: &Error) -> Result<()> {
+    /// Removes the claims of a call that failed. Also removes the checkpoints if no call can resume from them.
+    async fn abandon(&self, started: &StartedBackup, claims: &[String], error: &Error) -> Result<()> {
         // After a lost answer, the manifest may still be on its way.
         if error.kind() == ErrorKind::Unreachable {
             return Ok(());
         }
-        self.files.remove(claim).await?;
+        for claim in claims {
+            self.files.remove(claim).await?;
+        }
         if error.kind() == ErrorKind::Exists || self.read_attempt(&started.name).await?.is_none() {
             self.files.remove_parts(&started.name).await?;
         }

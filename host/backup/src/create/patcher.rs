@@ -90,6 +90,9 @@ impl RunPatcher {
 
     /// Returns the patched run, and its new objects with their files. Returns `None` if the run should be stored again.
     pub(crate) fn finish(self, codec: &Codec, sizes: ObjectSizes) -> Option<(StoredRun, Vec<(Object, Bytes)>)> {
+        if self.added.is_empty() && self.patch.removed.is_empty() && self.patch.digest == self.run.digest {
+            return Some((self.run, Vec::new()));
+        }
         let bytes: usize = self.patch.index.values().map(|entry| entry.bytes as usize).sum();
         let stored: usize = self.run.objects.iter().chain(self.run.patches()).map(|object| object.bytes as usize).sum();
         // A restore reads replaced records too. They may add half to the size of the run.

@@ -4,6 +4,7 @@ use crate::format::catalog::Catalog;
 use bytes::Bytes;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,51 @@ pub trait BackupSource: Sync {
 
     /// Returns the component of an uploaded plugin.
     fn plugin(&self, hash: ResolverHash) -> impl Future<Output = Result<Bytes, SourceError>> + Send;
+}
+
+/// One of several parts of a backup or a restore, which different processes make.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Segment {
+    /// From 1 to `count`.
+    number: u16,
+    count: u16,
+}
+
+impl Segment {
+    /// The positions of this segment among `total` things. Segments follow in the order of their numbers.
+    #[must_use]
+    pub fn share_of(self, total: u64) -> Range<u64> {
+        let end_of = |number: u16| (total * u64::from(number)).div_ceil(self.count.into());
+        end_of(self.number - 1)..end_of(self.number)
+    }
+
+    #[must_use]
+    pub const fn is_first(self) -> bool {
+        self.number == 1
+    }
+
+    #[must_use]
+    pub const fn is_last(self) -> bool {
+        self.number == self.count
+    }
+}
+
+impl std::str::FromStr for Segment {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = |(number, count): (&str, &str)| Some((number.trim().parse().ok()?, count.trim().parse().ok()?));
+        match text.split_once('/').and_then(parse) {
+            Some((number, count)) if (1..=count).contains(&number) => Ok(Self { number, count }),
+            _ => Err("give the number of this segment and the number of all, such as 2/3. The first one is 1"),
+        }
+    }
+}
+
+impl std::fmt::Display for Segment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.number, self.count)
+    }
 }
 
 /// How far a backup is. The counters of records and bytes are those of this call.

@@ -69,7 +69,7 @@ impl Repository {
         let began = Instant::now();
         loop {
             let is_marked = self.files.names(DELETED).await?.contains(&manifest.name);
-            if self.read_manifest(&manifest.name).await?.is_none_or(|found| found.id != manifest.id) {
+            if self.read_head(&manifest.name).await?.is_none_or(|found| found.id != manifest.id) {
                 return Err(self.no_backup(&manifest.name));
             } else if !is_marked || began.elapsed() >= self.lease {
                 return Ok(());

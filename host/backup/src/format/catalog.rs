@@ -5,7 +5,9 @@
 
 use super::layout::is_name;
 use crate::error::{Error, ErrorKind, Result, shown};
-use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, PLUGINS_MAX, State};
+use mks_logic::cluster::{
+    BACKUP_FORMAT_2_LEVEL, BACKUP_FORMAT_3_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, PLUGINS_MAX, State,
+};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use serde::{Deserialize, Serialize};
@@ -183,6 +185,10 @@ impl Catalog {
     /// Whether all nodes can read format 2. Until then, a backup has no patches and lacks no unreadable keyspace.
     pub(crate) const fn allows_format_2(&self) -> bool {
         self.level >= BACKUP_FORMAT_2_LEVEL
+    }
+
+    pub(crate) const fn allows_format_3(&self) -> bool {
+        self.level >= BACKUP_FORMAT_3_LEVEL
     }
 
     /// Encodes the catalog as JSON.

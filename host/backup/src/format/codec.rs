@@ -15,10 +15,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The latest version of the repository format. Each file has the earliest version that can hold it.
-pub const FORMAT: u8 = 2;
+pub const FORMAT: u8 = 3;
 /// The size limit of the content of an object.
 pub(crate) const OBJECT_BYTES_MAX: usize = 64 << 20;
-/// The size limit of the content of any other file. A manifest of this size describes about 5 TB.
+/// The size limit of the content of any other file.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 128 << 20;
 
 const NONCE_BYTES: usize = 24;
@@ -33,15 +33,15 @@ pub(crate) const fn file_bytes_max(bytes: usize) -> u64 {
     (bytes + bytes / LZ4_RATIO_MAX + 128) as u64
 }
 
-/// A manifest or a part. Format 1 is its fields in postcard, and format 2 appends further ones.
+/// A manifest or a part. Format 1 is its fields in postcard, and later formats append further ones.
 pub(crate) trait Document: Serialize + DeserializeOwned + Send + 'static {
-    /// Encodes the fields of format 2. Returns `None` if they are all empty.
-    fn appendix(&self) -> Option<Vec<u8>> {
+    /// The earliest format that can hold the further fields, and their encoding. `None` if they are all empty.
+    fn appendix(&self) -> Option<(u8, Vec<u8>)> {
         None
     }
 
-    /// Decodes the fields of format 2. Returns `None` if they are malformed.
-    fn with_appendix(self, _appendix: &[u8]) -> Option<Self> {
+    /// Decodes the further fields. Returns `None` if they are malformed.
+    fn with_appendix(self, _format: u8, _appendix: &[u8]) -> Option<Self> {
         None
     }
 }
@@ -139,9 +139,8 @@ impl Codec {
 
     /// Encodes a manifest or a part: the version of its format, and then its fields.
     pub(crate) fn encode_document(&self, path: &str, document: &impl Document) -> Result<Bytes> {
-        let appendix = document.appendix();
-        let format = if appendix.is_some() { 2 } else { 1 };
-        let content = [vec![format], to_postcard(document), appendix.unwrap_or_default()].concat();
+        let (format, appendix) = document.appendix().unwrap_or((1, Vec::new()));
+        let content = [vec![format], to_postcard(document), appendix].concat();
         if content.len() > DOCUMENT_BYTES_MAX {
             let problem = format!("{path} would have more than {} MiB", DOCUMENT_BYTES_MAX >> 20);
             return Err(Error::invalid(problem, "Back up fewer keyspaces at a time"));
@@ -153,9 +152,9 @@ impl Codec {
         let content = self.decode(path, file, DOCUMENT_BYTES_MAX)?;
         let document = match content.split_first() {
             Some((1, fields)) => from_postcard(fields),
-            Some((2, fields)) => {
+            Some((&format @ 2..=FORMAT, fields)) => {
                 let first = postcard::take_from_bytes::<T>(fields).ok();
-                first.and_then(|(document, appendix)| document.with_appendix(appendix))
+                first.and_then(|(document, appendix)| document.with_appendix(format, appendix))
             }
             Some((&format, _)) if format > FORMAT => return Err(Error::future_format(path, format.into())),
             _ => None,

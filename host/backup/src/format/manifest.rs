@@ -1,7 +1,7 @@
 //! The manifest, which describes one finished backup.
 //!
 //! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change. The fields
-//! with `serde(skip)` are those of format 2, which appends them.
+//! with `serde(skip)` are those of later formats, which append them.
 
 use super::catalog::{Definition, PluginInfo, Validators, are_valid};
 use super::codec::{Document, OBJECT_BYTES_MAX, file_bytes_max, from_postcard, to_postcard};
@@ -47,11 +47,14 @@ pub struct StoredRun {
     pub buckets: Range<u16>,
     /// The wrapping sum of the digests of the records.
     pub digest: u128,
-    /// The records in the order of their keys. Only a run with one very large bucket has several objects.
+    /// The records in the order of their keys. Before format 3, a run with one very large bucket has several objects.
     pub objects: Vec<Object>,
     /// Set if later backups can patch the run, which then has one object.
     #[serde(skip)]
     pub patching: Option<Patching>,
+    /// Set if the run is one *section* of a very large bucket: the storage key at which the next section begins.
+    #[serde(skip)]
+    pub section_end: Option<Vec<u8>>,
 }
 
 /// What lets a backup store only the changed records of a run.
@@ -77,7 +80,22 @@ pub struct Patched {
     pub bytes: u32,
 }
 
+/// The fields of a run that format 3 appends.
+pub(crate) type RunDetails = (Option<Patching>, Option<Vec<u8>>);
+
 impl StoredRun {
+    pub(crate) const fn new(partition: u16, buckets: Range<u16>) -> Self {
+        Self { partition, buckets, digest: 0, objects: Vec::new(), patching: None, section_end: None }
+    }
+
+    pub(crate) fn details(&self) -> RunDetails {
+        (self.patching.clone(), self.section_end.clone())
+    }
+
+    pub(crate) fn set_details(&mut self, details: RunDetails) {
+        (self.patching, self.section_end) = details;
+    }
+
     pub(crate) fn patched(&self) -> Option<&Patched> {
         self.patching.as_ref()?.patched.as_ref()
     }
@@ -131,10 +149,14 @@ pub(crate) fn are_valid_runs(runs: &[StoredRun], partition_bits: u8) -> bool {
             && u32::from(run.buckets.end) <= BUCKETS
             && !run.objects.is_empty()
             && (run.patching.is_none() || run.objects.len() == 1)
+            && (run.section_end.is_none() || run.objects.len() == 1 && run.buckets.len() == 1)
             && run.patches().len() <= PATCHES_MAX
             && run.all_objects().all(Object::is_valid)
     };
-    let is_before = |a: &StoredRun, b: &StoredRun| (a.partition, a.buckets.end) <= (b.partition, b.buckets.start);
+    let is_before = |a: &StoredRun, b: &StoredRun| match (&a.section_end, &b.section_end) {
+        (Some(end), Some(later)) if (a.partition, &a.buckets) == (b.partition, &b.buckets) => end < later,
+        _ => (a.partition, a.buckets.end) <= (b.partition, b.buckets.start),
+    };
     runs.iter().all(is_valid) && runs.is_sorted_by(is_before)
 }
 
@@ -167,7 +189,7 @@ pub struct Piece {
 }
 
 /// Sums over objects.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Totals {
     pub objects: u64,
     /// The number of records, with tombstones and expired values.
@@ -215,6 +237,11 @@ impl StoredKeyspace {
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.runs.iter().map(StoredRun::totals).sum()
+    }
+
+    #[must_use]
+    pub fn piece_count(&self) -> u64 {
+        self.runs.iter().map(|run| run.objects.len() as u64).sum()
     }
 
     /// All pieces, in the order of their keys. The order is fixed, so a restore can resume at an index.
@@ -287,18 +314,36 @@ pub struct Manifest {
     pub lacking: Vec<Lacking>,
     #[serde(skip)]
     pub validators: Validators,
+    /// Set if the manifest's file has no runs, because objects hold them.
+    #[serde(skip)]
+    pub pages: Option<Pages>,
+}
+
+/// The objects that hold the runs of a manifest.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Pages {
+    pub objects: Vec<Object>,
+    /// The sums over the keyspaces and plugins, so that a listing needs no page.
+    pub totals: Totals,
 }
 
 impl Document for Manifest {
-    fn appendix(&self) -> Option<Vec<u8>> {
+    fn appendix(&self) -> Option<(u8, Vec<u8>)> {
+        if let Some(pages) = &self.pages {
+            return Some((3, to_postcard(&(&self.lacking, &self.validators, pages))));
+        }
         let patching = patching_of(self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs));
         if !self.validators.is_empty() {
-            return Some(to_postcard(&(patching, &self.lacking, &self.validators)));
+            return Some((2, to_postcard(&(patching, &self.lacking, &self.validators))));
         }
-        (!patching.is_empty() || !self.lacking.is_empty()).then(|| to_postcard(&(patching, &self.lacking)))
+        (!patching.is_empty() || !self.lacking.is_empty()).then(|| (2, to_postcard(&(patching, &self.lacking))))
     }
 
-    fn with_appendix(mut self, appendix: &[u8]) -> Option<Self> {
+    fn with_appendix(mut self, format: u8, appendix: &[u8]) -> Option<Self> {
+        if format == 3 {
+            let (lacking, validators, pages) = from_postcard(appendix)?;
+            return Some(Self { lacking, validators, pages: Some(pages), ..self });
+        }
         let ((patching, lacking), rest) = postcard::take_from_bytes(appendix).ok()?;
         let validators = if rest.is_empty() { Validators::new() } else { from_postcard(rest)? };
         set_patching(self.keyspaces.iter_mut().flat_map(|keyspace| &mut keyspace.runs).collect(), patching)?;
@@ -357,12 +402,15 @@ impl Manifest {
         let key = Key { keyspace: KeyspaceId(keyspace.definition.id), partition_key, sort_key: Bytes::new() };
         let place = key.place(self.partition_bits);
         let holds = |run: &&StoredRun| run.partition == place.partition.0 && run.buckets.contains(&place.bucket);
-        keyspace.runs.iter().find(holds).map(|run| keyspace.pieces_of(run)).unwrap_or_default()
+        keyspace.runs.iter().filter(holds).flat_map(|run| keyspace.pieces_of(run)).collect()
     }
 
     /// The sums over all keyspaces and plugins.
     #[must_use]
     pub fn totals(&self) -> Totals {
+        if let Some(pages) = &self.pages {
+            return pages.totals;
+        }
         let plugins = Totals::of(self.plugins.iter().map(|plugin| &plugin.object));
         self.keyspaces.iter().map(StoredKeyspace::totals).chain([plugins]).sum()
     }
@@ -388,7 +436,12 @@ impl Manifest {
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         let runs = self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs);
-        runs.flat_map(StoredRun::all_objects).chain(self.plugins.iter().map(|plugin| &plugin.object))
+        let plugins = self.plugins.iter().map(|plugin| &plugin.object);
+        runs.flat_map(StoredRun::all_objects).chain(plugins).chain(self.page_objects())
+    }
+
+    pub(crate) fn page_objects(&self) -> &[Object] {
+        self.pages.as_ref().map_or(&[], |pages| &pages.objects)
     }
 
     /// Checks a manifest that was read as the backup `name`.
@@ -402,6 +455,7 @@ impl Manifest {
         let has_plugins = self.plugins.len() <= 2 * PLUGINS_MAX
             && self.plugins.iter().all(|plugin| plugin.info.is_valid() && plugin.object.is_valid());
         let has_numbers = (1..=16).contains(&self.partition_bits)
+            && self.page_objects().iter().all(Object::is_valid)
             && self.began_ms.max(self.ended_ms) <= Hlc::LAST.ms()
             && self.keyspaces.iter().all(|keyspace| are_valid_runs(&keyspace.runs, self.partition_bits));
         if has_names && has_plugins && has_numbers {

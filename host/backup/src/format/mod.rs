@@ -6,4 +6,5 @@ pub(crate) mod codec;
 pub(crate) mod header;
 pub(crate) mod catalog;
 pub(crate) mod manifest;
+pub(crate) mod pages;
 pub(crate) mod parts;

@@ -2,7 +2,7 @@
 
 use super::codec::{Document, from_postcard, to_postcard};
 use super::layout::{ObjectId, is_name};
-use super::manifest::{StoredRun, patching_of, set_patching};
+use super::manifest::{RunDetails, StoredRun, patching_of, set_patching};
 use mks_logic::model::time::Hlc;
 use serde::{Deserialize, Serialize};
 
@@ -45,17 +45,30 @@ pub(crate) struct Checkpoint {
     /// The [`Attempt::id`] under which the partition was read.
     pub(crate) attempt: u128,
     pub(crate) slices: Vec<KeyspaceSlice>,
+    /// Whether a segment has written it. The backup then takes it as it is, without comparing the partition again.
+    #[serde(skip)]
+    pub(crate) is_final: bool,
 }
 
 impl Document for Checkpoint {
-    fn appendix(&self) -> Option<Vec<u8>> {
-        let patching = patching_of(self.slices.iter().flat_map(|slice| &slice.runs));
-        (!patching.is_empty()).then(|| to_postcard(&patching))
+    fn appendix(&self) -> Option<(u8, Vec<u8>)> {
+        let runs = self.slices.iter().flat_map(|slice| &slice.runs);
+        if self.is_final || runs.clone().any(|run| run.section_end.is_some()) {
+            return Some((3, to_postcard(&(self.is_final, Vec::from_iter(runs.map(StoredRun::details))))));
+        }
+        let patching = patching_of(runs);
+        (!patching.is_empty()).then(|| (2, to_postcard(&patching)))
     }
 
-    fn with_appendix(mut self, appendix: &[u8]) -> Option<Self> {
-        let runs = self.slices.iter_mut().flat_map(|slice| &mut slice.runs).collect();
-        set_patching(runs, from_postcard(appendix)?).map(|()| self)
+    fn with_appendix(mut self, format: u8, appendix: &[u8]) -> Option<Self> {
+        let runs: Vec<_> = self.slices.iter_mut().flat_map(|slice| &mut slice.runs).collect();
+        if format == 2 {
+            return set_patching(runs, from_postcard(appendix)?).map(|()| self);
+        }
+        let (is_final, details): (bool, Vec<RunDetails>) = from_postcard(appendix)?;
+        let fits = details.len() == runs.len();
+        runs.into_iter().zip(details).for_each(|(run, details)| run.set_details(details));
+        fits.then_some(Self { is_final, ..self })
     }
 }
 

@@ -6,7 +6,7 @@ use crate::{BackupSource, Catalog, CreateOptions, Created, Definition, Manifest,
 use crate::{StoredDurability, StoredKind, StoredRole};
 use bytes::Bytes;
 use mks_logic::backup::record_digest;
-use mks_logic::cluster::BACKUP_FORMAT_2_LEVEL;
+use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, BACKUP_FORMAT_3_LEVEL};
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, Place};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
@@ -22,7 +22,8 @@ pub(super) const ORDERS: u32 = 1;
 pub(super) const CARTS: u32 = 2;
 pub(super) const COMPONENT: &[u8] = b"\0asm the component of a plugin";
 /// Small objects give a few hundred records all the cases of a large cluster.
-pub(super) const SMALL: ObjectSizes = ObjectSizes { target: 4 << 10, max: 16 << 10, indexed_min: 1 << 10 };
+pub(super) const SMALL: ObjectSizes =
+    ObjectSizes { target: 4 << 10, max: 16 << 10, indexed_min: 1 << 10, named_max: 500_000 };
 const PAGE_RECORDS: usize = 40;
 
 /// May change the cluster before it answers a pack, or fail the pack.
@@ -113,6 +114,17 @@ impl Cluster {
     pub(super) fn with_format_2(self) -> Self {
         self.state().catalog.level = BACKUP_FORMAT_2_LEVEL;
         self
+    }
+
+    /// Raises the feature level, so that backups may have sections, pages and segments.
+    pub(super) fn with_format_3(self) -> Self {
+        self.state().catalog.level = BACKUP_FORMAT_3_LEVEL;
+        self
+    }
+
+    /// Writes or deletes a sort key of the partition key `log`.
+    pub(super) fn log(&self, sort: usize, value: Option<&[u8]>) {
+        self.state().write(ORDERS, ("log", &format!("{sort:05}")), value, 0);
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {

@@ -106,9 +106,9 @@ async fn a_lost_header_costs_no_backup_and_the_next_one_writes_it_again() {
 async fn a_later_format_is_reported_as_such() {
     let (repository, cluster) = (in_memory(), Cluster::new(1, 1));
     cluster.back_up(&repository, "a").await.unwrap();
-    repository.files.put("backups/b", repository.files.codec.encode("backups/b", &[3, 9, 9])).await.unwrap();
+    repository.files.put("backups/b", repository.files.codec.encode("backups/b", &[4, 9, 9])).await.unwrap();
     assert!(
-        failure(repository.manifest("b").await, ErrorKind::FutureFormat).contains("format 3, which a later release")
+        failure(repository.manifest("b").await, ErrorKind::FutureFormat).contains("format 4, which a later release")
     );
     assert_eq!(repository.delete("a").await.unwrap().objects, 0, "the later backup may need them");
     repository.files.put(HEADER, r#"{"format": 3, "cluster": ["other"]}"#.into()).await.unwrap();

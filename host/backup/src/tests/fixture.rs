@@ -1,8 +1,8 @@
 //! The repositories in `fixtures/`, which every later release must read. A committed one never changes.
 
-use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, definition, scheduled};
-use super::stores::{Failing, Stepped, copy_folder, in_folder};
-use crate::{Definition, ErrorKind, FORMAT, StoredDurability, StoredKind, StoredRole};
+use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, definition, named};
+use super::stores::{copy_folder, in_folder};
+use crate::{Definition, FORMAT, Segmented, StoredDurability, StoredKind, StoredRole};
 use std::path::{Path, PathBuf};
 
 const KINDS: [(&str, Option<[u8; 32]>); 2] = [("encrypted", Some(KEY)), ("plain", None)];
@@ -112,20 +112,39 @@ async fn a_repository_of_format_1_goes_on_in_format_2() {
     assert!(repository.verify("first", true, |_, _| ()).await.unwrap().is_intact());
 }
 
+/// The cluster of the backups in format 3. The second one has a patch in a section.
+fn wide_cluster(is_changed: bool) -> Cluster {
+    let cluster = Cluster::new(1, 4).with_format_3();
+    (0..120).for_each(|sort| cluster.log(sort, Some(&[0; 100])));
+    if is_changed {
+        cluster.log(7, Some(b"changed"));
+    }
+    cluster
+}
+
+#[tokio::test]
+async fn the_repositories_of_format_3_are_read_and_continued() {
+    for (kind, key) in KINDS {
+        let (folder, cluster) = (copy_folder(&fixture(3, kind)), wide_cluster(true));
+        let repository = in_folder(folder.path(), key).await;
+        wide_cluster(false).assert_is_in(&repository, "first").await;
+        cluster.assert_is_in(&repository, "second").await;
+        let manifest = repository.manifest("second").await.unwrap();
+        let sections = manifest.pieces_of_key(&manifest.keyspaces[0], b"log");
+        assert!(manifest.pages.is_some() && sections.len() > 1 && sections[0].patches.len() == 1);
+        let ended = repository.create_segment(&cluster, &named("halves"), "2/2".parse().unwrap()).await.unwrap();
+        assert!(matches!(ended, Segmented::Created(_)), "{ended:?}");
+        cluster.assert_is_in(&repository, "halves").await;
+    }
+}
+
 #[tokio::test]
 #[ignore = "run it once for each new format, and commit what it writes"]
 async fn write_the_fixtures_of_a_new_format() {
-    if !fixture(FORMAT, "validated").exists() {
-        validated_cluster().back_up(&in_folder(&fixture(FORMAT, "validated"), None).await, "first").await.unwrap();
-    }
     for (kind, key) in KINDS.into_iter().filter(|(kind, _)| !fixture(FORMAT, kind).exists()) {
-        let (repository, cluster) = (in_folder(&fixture(FORMAT, kind), key).await, large_cluster());
-        cluster.back_up_with(&repository, &scheduled("daily", "first")).await.unwrap();
-        repository.identify().await.unwrap();
-        let cluster = change(cluster);
+        let (repository, cluster) = (in_folder(&fixture(FORMAT, kind), key).await, wide_cluster(true));
+        wide_cluster(false).back_up(&repository, "first").await.unwrap();
         cluster.back_up(&repository, "second").await.unwrap();
-        cluster.put("key-0", b"changed again");
-        let no_claim = |_, step: &str| step.contains(".claim-").then_some(Failing::Before(ErrorKind::Full));
-        cluster.back_up(&Stepped::failing(&repository, no_claim), "unfinished").await.unwrap_err();
+        repository.create_segment(&cluster, &named("halves"), "1/2".parse().unwrap()).await.unwrap();
     }
 }

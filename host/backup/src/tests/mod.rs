@@ -12,6 +12,7 @@ mod damage;
 mod deleting;
 mod fixture;
 mod patches;
+mod large;
 mod resuming;
 mod retention;
 mod s3;

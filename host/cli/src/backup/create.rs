@@ -10,7 +10,8 @@ use crate::ui::units::{self, counted};
 use bytes::Bytes;
 use clap::Args;
 use mks_backup::{
-    BackupSource, Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, SourceError,
+    BackupSource, Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, Segment, Segmented,
+    SourceError,
 };
 use mks_client::{Client, Error, Retry};
 use mks_format::pack;
@@ -18,6 +19,7 @@ use mks_logic::model::id::PartitionId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
 use mks_proto::v1::{CompletedBackup, DescribeRequest, ReadPluginRequest, ReportRequest, RingRange, RingRequest};
+use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -41,6 +43,9 @@ pub(crate) struct CreateArgs {
     /// Do not wait for this region, and lack the writes that only it has; may be repeated
     #[arg(long, value_name = "NAME")]
     without_region: Vec<String>,
+    /// Read only this share of the partitions: 2/3. The last segment to end finishes the backup
+    #[arg(long, value_name = "I/N", requires = "name", conflicts_with = "without_region")]
+    segment: Option<Segment>,
     /// Bytes to read from the cluster each second: 32MiB [default: no limit]
     #[arg(long, value_parser = units::rate, value_name = "SIZE")]
     rate: Option<u64>,
@@ -132,7 +137,10 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
         ErrorKind::Source if !cluster.has_refused.load(Relaxed) => Failure::Unfinished(error.to_string()),
         _ => error.into(),
     })?;
-    let Created { manifest, lacking, is_resumed, progress, mut remarks } = created;
+    let Created { manifest, lacking, is_resumed, progress, mut remarks } = match created {
+        Segmented::Created(created) => *created,
+        Segmented::Stored { partitions_left, progress } => return report_segment(partitions_left, &progress, output),
+    };
     remarks.extend(omissions(&manifest, repository.key_id().is_some()));
     if args.keyspace.is_empty()
         && args.except.is_empty()
@@ -163,13 +171,30 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
     Err(Failure::Incomplete(format!("backup {} lacks {lacking}. {remedy}", manifest.name)))
 }
 
+fn report_segment(partitions_left: u32, progress: &Progress, output: &Output) -> Result<(), Failure> {
+    let Progress { name, records_read, objects_sent, bytes_sent, .. } = progress;
+    let json = json!({
+        "name": name, "partitions_left": partitions_left, "records_read": records_read, "objects_sent": objects_sent,
+        "bytes_sent": bytes_sent,
+    });
+    let state = match partitions_left {
+        0 => "Another segment has finished the backup".to_owned(),
+        left => {
+            format!("The backup does not exist until other segments have read {}", counted(left.into(), "partition"))
+        }
+    };
+    output.result(&json, |_| {
+        format!("this segment of backup {name} is stored; sent {}. {state}", units::bytes(*bytes_sent))
+    })
+}
+
 /// Creates the backup, shows its progress, and says why it waits.
 async fn run(
     repository: &Repository,
     cluster: &ClusterSource,
     args: &CreateArgs,
     output: &Output,
-) -> Result<Created, mks_backup::Error> {
+) -> Result<Segmented, mks_backup::Error> {
     let bar = progress("partitions", Some(0));
     let (reasons, reason) = watch::channel(None);
     let shown = bar.clone();
@@ -190,7 +215,12 @@ async fn run(
         schedule: None,
         progress: Some(Arc::new(on_progress)),
     };
-    let mut creating = std::pin::pin!(repository.create(cluster, &options));
+    let mut creating = std::pin::pin!(async {
+        match args.segment {
+            Some(segment) => repository.create_segment(cluster, &options, segment).await,
+            None => repository.create(cluster, &options).await.map(|created| Segmented::Created(created.into())),
+        }
+    });
     let mut said = None;
     let created = loop {
         if let Ok(created) = tokio::time::timeout(QUIET_WAIT, &mut creating).await {

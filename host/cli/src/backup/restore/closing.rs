@@ -24,7 +24,7 @@ pub(super) async fn close(client: &Client, backup: &str, step: &KeyspaceStep<'_>
         backup: backup.to_owned(),
         id: step.id.clone(),
         only_missing: step.only_missing,
-        total: step.stored.pieces().count() as u64,
+        total: step.stored.piece_count(),
         clock: step.stored.clock,
     };
     let ask = |mut backup: Backup| {

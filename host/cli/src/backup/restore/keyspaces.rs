@@ -4,6 +4,7 @@ use super::closing::{self, RestoreIds};
 use super::load::{RecordSender, RecordsCall};
 use super::missing::MissingData;
 use super::plan::{KeyspaceStep, RestorePlan, restore_users, users_json, users_text};
+use super::segments;
 use crate::backup::nodes::{Backup, ReachableNodes, retry_transient};
 use crate::backup::state;
 use crate::plugin;
@@ -12,7 +13,7 @@ use crate::ui::output::{Output, progress, table};
 use crate::ui::units;
 use futures_util::stream::{self, StreamExt as _};
 use indicatif::ProgressBar;
-use mks_backup::{Manifest, Piece, Repository};
+use mks_backup::{Manifest, Piece, Repository, Segment};
 use mks_client::{Error, Retry};
 use mks_logic::cluster::BACKUP_DETAILS_LEVEL;
 use mks_proto::v1::{
@@ -21,6 +22,7 @@ use mks_proto::v1::{
 use serde::Serialize;
 use serde_json::json;
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::Duration;
 use tokio::time::sleep;
 use tonic::Code;
@@ -70,6 +72,7 @@ pub(super) struct KeyspaceRestore<'a> {
     pub(super) patience: Duration,
     /// Whether to open keyspaces that lack keys.
     pub(super) allows_incomplete: bool,
+    pub(super) segment: Option<Segment>,
     pub(super) output: &'a Output,
 }
 
@@ -83,6 +86,9 @@ impl KeyspaceRestore<'_> {
             Ok(restored) => restored,
             Err(failure) => return Err(self.with_state(failure, &ids).await),
         };
+        if self.segment.is_some() {
+            segments::remark_closed(&self.nodes.any, &self.manifest.name, self.output).await;
+        }
         let mut json = json!(loaded.iter().fold(OutcomeCounts::default(), |sum, one| sum.plus(one.counts)));
         json["keyspaces"] = json!(loaded);
         json["missing"] = json!(missing);
@@ -92,7 +98,11 @@ impl KeyspaceRestore<'_> {
         json["remarks"] = plan.remarks.into();
         let mut lines = loaded_text(&loaded);
         let backup = format!("backup {} of {} UTC", self.manifest.name, units::moment(self.manifest.began_ms));
-        lines.extend(missing.is_empty().then(|| format!("{backup} is restored")));
+        let what = match self.segment.filter(|segment| !segment.is_last()) {
+            Some(segment) => format!("segment {segment} of {backup}"),
+            None => backup.clone(),
+        };
+        lines.extend(missing.is_empty().then(|| format!("{what} is restored")));
         if let Some(users) = &users {
             let whoami =
                 self.nodes.any.access(Retry::Read, |mut access| async move { access.whoami(WhoamiRequest {}).await });
@@ -157,12 +167,20 @@ impl KeyspaceRestore<'_> {
         missing: &mut MissingData,
     ) -> Result<(Vec<LoadedKeyspace>, Option<RestoreUsersResponse>), Failure> {
         let mut loaded = self.close_all(plan, missing).await?;
-        let bar = progress("objects", Some(plan.steps.iter().map(|step| step.stored.pieces().count() as u64).sum()));
-        let bar = bar.with_position(loaded.iter().map(|one| one.objects_skipped).sum());
+        let bar = progress("objects", Some(plan.steps.iter().map(|step| self.share_of(step).count() as u64).sum()));
         for (step, one) in plan.steps.iter().zip(&mut loaded) {
             self.load(step, one, missing, &bar).await.inspect_err(|_| bar.finish_and_clear())?;
         }
         bar.finish_and_clear();
+        if let Some(segment) = self.segment {
+            let is_complete = loaded.iter().all(|one| one.complete);
+            if is_complete {
+                self.note_segment(&plan.steps).await?;
+            }
+            if !is_complete || !segment.is_last() {
+                return Ok((loaded, None));
+            }
+        }
         let add_users = async |users| {
             retry_transient(self.patience, async |_| restore_users(&self.nodes.any, users, false).await).await
         };
@@ -184,6 +202,34 @@ impl KeyspaceRestore<'_> {
         closing::open(self.nodes, request, self.patience).await.map(|()| (loaded, users))
     }
 
+    /// The positions of the pieces of a keyspace that this command loads.
+    fn share_of(&self, step: &KeyspaceStep<'_>) -> Range<u64> {
+        let total = step.stored.piece_count();
+        self.segment.map_or(0..total, |segment| segment.share_of(total))
+    }
+
+    /// Notes in the cluster that this segment is loaded, as soon as all earlier ones are.
+    async fn note_segment(&self, steps: &[KeyspaceStep<'_>]) -> Result<(), Failure> {
+        for step in steps {
+            let Range { start, end } = self.share_of(step);
+            // The last segment does not wait for an empty share, so the restore may have ended.
+            if start == end && self.segment.is_some_and(|segment| !segment.is_last()) {
+                continue;
+            }
+            segments::wait_for_earlier(&self.nodes.any, (step, start), self.patience, self.output).await?;
+            retry_transient(self.patience, async |_| self.note(step, end).await).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes in the cluster that the first `done` pieces of a keyspace are restored.
+    async fn note(&self, step: &KeyspaceStep<'_>, done: u64) -> Result<LoadResponse, Error> {
+        let ask = |mut backup: Backup| async move {
+            backup.load(LoadRequest { done: Some(done), ..request(step, &[]) }).await
+        };
+        self.nodes.any.backup(Retry::Read, ask).await
+    }
+
     /// Closes the keyspaces of the plan. Takes those out of it that the cluster refuses, unless that are all.
     async fn close_all(
         &self,
@@ -194,6 +240,12 @@ impl KeyspaceRestore<'_> {
         let mut refusals = Vec::new();
         for step in std::mem::take(&mut plan.steps) {
             let keyspace = step.name().to_owned();
+            if self.segment.is_some_and(|segment| !segment.is_first() || step.is_resumed()) {
+                let objects_skipped = segments::join(&self.nodes.any, &step, self.patience).await?;
+                loaded.push(LoadedKeyspace { keyspace, objects_skipped, ..LoadedKeyspace::default() });
+                plan.steps.push(step);
+                continue;
+            }
             match retry_transient(self.patience, async |_| {
                 closing::close(&self.nodes.any, &self.manifest.name, &step).await
             })
@@ -226,12 +278,16 @@ impl KeyspaceRestore<'_> {
         missing: &mut MissingData,
         bar: &ProgressBar,
     ) -> Result<(), Failure> {
-        let skipped = loaded.objects_skipped;
+        let share = self.share_of(step);
+        let follows_all_earlier = loaded.objects_skipped >= share.start;
+        let skipped = loaded.objects_skipped.clamp(share.start, share.end);
+        loaded.objects_skipped = skipped - share.start;
+        bar.inc(loaded.objects_skipped);
         let missed_before = missing.entries();
         let done = Cell::new(skipped);
         let noted = Cell::new(skipped);
         let loading = async {
-            let pieces = stream::iter(step.stored.pieces().skip(skipped as usize));
+            let pieces = stream::iter(step.stored.pieces().take(share.end as usize).skip(skipped as usize));
             let loads = pieces.map(|piece| async { (self.load_piece(step, &piece).await, piece) });
             let mut loads = loads.buffered(self.sender.pieces_in_flight());
             while let Some((answers, piece)) = loads.next().await {
@@ -255,11 +311,12 @@ impl KeyspaceRestore<'_> {
         };
         let note = async || {
             let now = done.get();
-            let ask = |mut backup: Backup| async move {
-                backup.load(LoadRequest { done: Some(now), ..request(step, &[]) }).await
-            };
             // A lost note only makes a later run repeat some pieces.
-            if now > noted.get() && self.nodes.any.backup(Retry::Read, ask).await.is_ok() {
+            if now > noted.get()
+                && follows_all_earlier
+                && self.segment.is_none_or(|_| now < share.end)
+                && self.note(step, now).await.is_ok()
+            {
                 noted.set(now);
             }
         };

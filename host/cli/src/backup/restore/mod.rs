@@ -8,6 +8,7 @@ mod plan;
 mod preview;
 mod load;
 mod closing;
+mod segments;
 mod keyspaces;
 mod undo;
 
@@ -22,17 +23,18 @@ use clap::Args;
 use keyspaces::KeyspaceRestore;
 use load::RecordSender;
 use missing::MissingData;
-use mks_backup::{Holder, LATEST, Listing, Manifest, Repository, Summary};
+use mks_backup::{Holder, LATEST, Listing, Manifest, Repository, Segment, Summary};
 use mks_client::Client;
 use plan::{Choices, RestorePlan};
 use preview::preview;
+use serde_json::json;
 use std::time::Duration;
 use undo::{KeyArgs, KeyRestore};
 use unfinished::ChosenKeyspaces;
 
 /// The options that only a restore has, and not `--status` or `--abort`.
-const RESTORING: [&str; 11] =
-    ["name", "at", "place", "new_name", "n", "over", "missing", "users", "allow_incomplete", "plan", "rate"];
+const RESTORING: [&str; 12] =
+    ["name", "at", "place", "new_name", "n", "over", "missing", "users", "allow_incomplete", "plan", "rate", "segment"];
 
 /// `mks restore`
 #[derive(Clone, Debug, Args)]
@@ -53,6 +55,9 @@ pub(crate) struct RestoreArgs {
     /// Dry run: read the backup, check the cluster, show what would happen, and change nothing
     #[arg(long)]
     plan: bool,
+    /// Load only this share of the objects: 2/3. All segments run at once, and the last one opens the keyspaces
+    #[arg(long, value_name = "I/N", conflicts_with_all = ["allow_incomplete", "plan", "at"])]
+    segment: Option<Segment>,
     /// Bytes to send to the cluster each second: 32MiB [default: no limit]
     #[arg(long, value_parser = units::rate, value_name = "SIZE")]
     rate: Option<u64>,
@@ -80,6 +85,9 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         return closing::abort(client, &args.choices.keyspace, args.wait, output).await;
     };
     let keyspaces = match args.keys.chooses_keys() {
+        true if args.segment.is_some() => {
+            return Err(Failure::Usage("--segment is for whole keyspaces, not for chosen keys".into()));
+        }
         true => vec![args.keys.keyspace(&args.choices)?],
         false => args.choices.keyspace.clone(),
     };
@@ -166,6 +174,17 @@ async fn restore_keyspaces(
     args: &RestoreArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let segment = args.segment;
+    if let Some(segment) = segment.filter(|segment| !segment.is_first()) {
+        let chosen = &args.choices.keyspace;
+        let mut keyspaces =
+            manifest.keyspaces.iter().filter(|one| chosen.is_empty() || chosen.contains(&one.definition.name));
+        if !segment.is_last() && keyspaces.all(|one| segment.share_of(one.piece_count()).is_empty()) {
+            let text = format!("segment {segment} has no objects to restore");
+            return output.result(&json!({ "backup": manifest.name, "written": 0 }), |_| text);
+        }
+        segments::wait_for_start(&nodes.any, &manifest.name, args.wait, output).await?;
+    }
     let mut plan = RestorePlan::new(&nodes.any, manifest, &args.choices, args.wait).await?;
     let capacity = plan.check_space(&nodes.any, args.wait).await?;
     let tight = space::too_small(&capacity);
@@ -196,7 +215,7 @@ async fn restore_keyspaces(
     let cluster = state::cluster_id(&nodes.any.status().await?)?;
     let holders: Vec<_> = plan.steps.iter().map(|step| Holder::of_restore(cluster, &step.definition.name)).collect();
     holds::take(repository, manifest, &holders, output).await?;
-    let restore = KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output };
+    let restore = KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, segment, output };
     let restored = restore.run(plan, missing).await;
     // If a hold stays, a delete asks the cluster again.
     if let Ok(restores) = ClusterRestores::fetch(&nodes.any).await {
