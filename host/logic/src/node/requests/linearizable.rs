@@ -82,9 +82,11 @@ impl Node {
         self.route_linearizable(step, client, request, key, BTreeSet::new())
     }
 
-    /// Whether a get must return the value of a data type. The read within that get returns the stored state.
+    /// Whether a get must return the value of a data type. The read within that get returns the stored state, and so
+    /// does that of a backup.
     fn needs_document(&self, waiter: Waiter, key: &Key) -> bool {
-        !matches!(waiter, Waiter::Plugin(_)) && self.view.keyspace(key.keyspace).is_ok_and(Keyspace::typed)
+        !matches!(waiter, Waiter::Plugin(_) | Waiter::Pack { .. })
+            && self.view.keyspace(key.keyspace).is_ok_and(Keyspace::typed)
     }
 
     /// Forwards a request to the first fit owner of `key` that is not in `tried`, or coordinates it here.
