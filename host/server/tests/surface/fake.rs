@@ -90,7 +90,9 @@ pub(crate) fn open_plugins(builtins: Builtins) -> (TempDir, Arc<Plugins>) {
 
 /// Gives the node a stub store, unless it already has a store.
 pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
-    handle.lifecycle.set_opened(Opened { store: Arc::new(StubStore { free_bytes }), adapter: "fjall".into() });
+    handle
+        .lifecycle
+        .set_opened(Opened { store: Arc::new(StubStore { free_bytes, is_large: false }), adapter: "fjall".into() });
 }
 
 impl FakeNode {

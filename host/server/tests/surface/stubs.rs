@@ -37,6 +37,8 @@ impl Reports for OtherNodes {
 #[derive(Clone, Copy)]
 pub(crate) struct StubStore {
     pub free_bytes: u64,
+    /// Whether it is a fjall store of 90 GB.
+    pub(crate) is_large: bool,
 }
 
 impl port::Read for StubStore {
@@ -66,9 +68,9 @@ impl Store for StubStore {
             ..ShadowStats::default()
         });
         StoreStats {
-            engine: "memory",
+            engine: if self.is_large { "fjall" } else { "memory" },
             records_estimate: 12,
-            disk_bytes: 34,
+            disk_bytes: if self.is_large { 90_000_000_000 } else { 34 },
             free: port::FreeSpace::Enough,
             disk: Some(DiskSpace { free_bytes: self.free_bytes, reserve_bytes: RESERVE_BYTES }),
             // Memory is as scarce as disk space: full below the reserve, and low below twice the reserve.

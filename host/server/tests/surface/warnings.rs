@@ -3,8 +3,9 @@
 use super::access::Guarded;
 use super::fake::{FakeNode, SINGLE, open_plugins, open_store, security};
 use super::http::{ask, ask_with};
-use super::stubs::RESERVE_BYTES;
+use super::stubs::{RESERVE_BYTES, StubStore};
 use mks::observe::metrics::Surface;
+use mks::runtime::disk::SharedDigests;
 use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
 use mks::service::view::{NodeView, SlowCause, Slowness};
@@ -12,9 +13,12 @@ use mks_format::warning::Code;
 use mks_logic::cluster::{
     Copies, Entry, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing,
 };
+use mks_logic::index::digest::{Delta, DigestTable, Digests as _};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
+use mks_logic::protocol::job::WideKey;
 use mks_logic::replica::moves::{MoveDirection, MoveError, Moving, Phase};
+use mks_os::lifecycle::Opened;
 use mks_proto::v1::{DiagnoseRequest, StatusRequest};
 use mks_tests_cluster::{Output, metric, mks_at};
 use mks_tls::{Authority, Identity, Name, Port, Validity};
@@ -168,6 +172,25 @@ async fn of_resources(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::DiskStalled, Code::NodeSlow]).await;
 }
 
+async fn of_ceilings(seen: &mut Seen) {
+    let node = FakeNode::start_with(|handle| {
+        handle.site = Arc::new(Site { memory_bytes_max: Some(1), ..Site::default() });
+        let store = Arc::new(StubStore { free_bytes: u64::MAX, is_large: true });
+        handle.lifecycle.set_opened(Opened { store, adapter: "fjall".into() });
+    })
+    .await;
+    let (keyspace, digests) = (KeyspaceId(1), SharedDigests::new(DigestTable::default()));
+    digests.stage(vec![Delta { partition: PartitionId(0), keyspace, bucket: 0, epoch: Epoch(1), digest: 1 }]);
+    digests.finish(true);
+    node.handle.lifecycle.digests.get_or_init(|| Arc::new(digests));
+    let key = Key { keyspace, partition_key: "log".into(), sort_key: "".into() };
+    edit_view(&node, |view| view.scrub.wide_keys = vec![WideKey { key, bytes: 200 << 20 }]);
+    seen.everywhere(&node, &[Code::StoreLarge, Code::KeyTooWide, Code::DigestsLarge]).await;
+    assert!(
+        mks(&node, &["status"]).await.text().contains("the partition key \"log\" of keyspace \"default\" has 200 MiB")
+    );
+}
+
 async fn of_backups(seen: &mut Seen) {
     let node = FakeNode::start().await;
     let (timing, failure) = (Timing { every_ms: 1_000, offset_ms: 0, keep: 0 }, Some("the disk is full".to_owned()));
@@ -233,6 +256,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     of_regions(&mut seen).await;
     of_rebuilds(&mut seen).await;
     of_resources(&mut seen).await;
+    of_ceilings(&mut seen).await;
     of_backups(&mut seen).await;
     of_security(&mut seen).await;
     assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);

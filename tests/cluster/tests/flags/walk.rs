@@ -70,6 +70,7 @@ fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
         _ if command.starts_with("backup ") => return Some(format!("first {REPOSITORY}")),
         "keyspace create" => "new",
         "keyspace alter" => "sets --ttl 1d",
+        "keyspace check" => "sets --validator json-schema --param schema=true",
         "keyspace drop" => "sets --yes",
         "role grant" | "role revoke" => "readers observe",
         "user alter" => "ada --disable",
