@@ -161,6 +161,7 @@ mod tests {
             began,
             ended: ended.into(),
             observed: observed.iter().copied().collect::<Observed>(),
+            may_repeat: false,
         }
     }
 

@@ -160,7 +160,15 @@ mod tests {
     use crate::history::{ALL_REGIONS, Observed};
 
     fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event { home: ALL_REGIONS, key: 0, action, began, ended: ended.into(), observed: Observed::new() }
+        Event {
+            home: ALL_REGIONS,
+            key: 0,
+            action,
+            began,
+            ended: ended.into(),
+            observed: Observed::new(),
+            may_repeat: false,
+        }
     }
 
     fn is_sound(rule: Rule, writes: &[Event], expiries: &Expiries, shown: &[u64], began: TimeUs) -> bool {

@@ -111,6 +111,7 @@ mod tests {
             began,
             ended: ended.into(),
             observed: BTreeSet::new(),
+            may_repeat: false,
         }
     }
 

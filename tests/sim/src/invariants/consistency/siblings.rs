@@ -40,6 +40,8 @@ struct ValueLifetime {
     acked: Option<TimeUs>,
     /// The time of the first acknowledgement of a write that superseded the value.
     gone: Option<TimeUs>,
+    /// As [`Event::may_repeat`].
+    may_repeat: bool,
 }
 
 fn earlier(known: &mut Option<TimeUs>, at: TimeUs) {
@@ -50,7 +52,8 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
     let mut values = BTreeMap::new();
     for event in events.clone() {
         if let Action::Write(Some(value)) = event.action {
-            values.insert(value, ValueLifetime { began: event.began, acked: event.ended, gone: None });
+            let Event { began, ended, may_repeat, .. } = *event;
+            values.insert(value, ValueLifetime { began, acked: ended, gone: None, may_repeat });
         }
     }
     for event in events.filter(|event| matches!(event.action, Action::Write(_))) {
@@ -127,7 +130,9 @@ fn violation_in_read(
     for value in &distinct {
         match values.get(value) {
             Some(known) if known.began >= ended => return Some(format!("{value} is not written yet")),
-            Some(ValueLifetime { gone: Some(gone), .. }) if *gone < began => return Some(format!("{value} came back")),
+            Some(ValueLifetime { gone: Some(gone), may_repeat: false, .. }) if *gone < began => {
+                return Some(format!("{value} came back"));
+            }
             Some(_) => {}
             None => return Some(format!("no client wrote {value}")),
         }
@@ -155,12 +160,21 @@ mod tests {
             began,
             ended: ended.into(),
             observed: observed.iter().copied().collect(),
+            may_repeat: false,
         }
     }
 
     fn is_sound(writes: &[Event], shown: &[u64], began: TimeUs, ended: TimeUs) -> bool {
         let action = Action::Read(shown.iter().map(|value| Some(*value)).collect());
-        let read = Event { home: ALL_REGIONS, key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
+        let read = Event {
+            home: ALL_REGIONS,
+            key: 0,
+            action,
+            began,
+            ended: Some(ended),
+            observed: BTreeSet::new(),
+            may_repeat: false,
+        };
         violations(&[writes, &[read]].concat(), &Expiries::new()).is_empty()
     }
 

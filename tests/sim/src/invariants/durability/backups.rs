@@ -68,6 +68,7 @@ impl Invariant for Backups {
                 ended: Some(ended),
                 observed: Observed::new(),
                 home: ALL_REGIONS,
+                may_repeat: false,
             });
             let seen = revisions_before(sim, backup).filter(|(key, _)| *key == at).map(|(_, seen)| seen).max();
             if record.last_write().is_some_and(|last| last.value.is_some() && last.revision() < seen) {
@@ -266,8 +267,10 @@ impl RestoredKey<'_> {
             let merged = merged.map(|values| values.into_iter().chain(self.earlier.shown.iter().flatten().copied()));
             return set(&self.shown) == merged.map(Iterator::collect);
         }
-        // The states of a data type are joined by the restore, and then expire together.
-        let most = if plan.is_typed() && most.is_some() { &restorable } else { &most };
+        // The states of a data type are joined by the restore, and then expire together. So do the values that a
+        // resolver had not merged yet.
+        let most =
+            if (plan.is_typed() || plan.rule == Some(Rule::Merges)) && most.is_some() { &restorable } else { &most };
         // Under a rule that picks, a later clock shows the rival of an expired value, and not a subset.
         let is_between = includes(most, &self.shown) && includes(&self.shown, &least);
         let is_written = restorable.is_some() && (is_between || most.is_some() && set(most) == set(&self.shown));

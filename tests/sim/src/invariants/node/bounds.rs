@@ -25,9 +25,10 @@ impl Invariant for Bounds {
         // - Repairing a local record may queue one extra disk task for each sibling.
         // - An idle node accepts one batch even if its items alone exceed the limit on operations.
         // - The last request that a node admits may take one further operation: the batch that collects its items, or
-        //   the read before a plugin call.
+        //   the read before a plugin call. So may each request of a backup: the read that confirms a linearizable key.
         let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
-        let operations = limits.operations_max.max(items) + 1;
+        let further = if sim.plan.backups { limits.operations_max } else { 1 };
+        let operations = limits.operations_max.max(items) + further;
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX + ReceiptJob::RESERVE
             && load.early <= limits.early_messages_max;

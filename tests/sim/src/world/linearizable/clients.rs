@@ -289,7 +289,15 @@ impl World {
             };
             let (action, began, ended) = (Action::Read(shown), pending.began_us, Some(*now_us));
             let observed = Observed::new();
-            history.range_reads.push(history::Event { key: at, action, began, ended, observed, home: ALL_REGIONS });
+            history.range_reads.push(history::Event {
+                key: at,
+                action,
+                began,
+                ended,
+                observed,
+                home: ALL_REGIONS,
+                may_repeat: false,
+            });
         }
     }
 

@@ -95,7 +95,15 @@ impl World {
                 None => vec![None],
             };
             let ended = Some(self.sim.now_us);
-            let read = Event { key: at, action: Action::Read(shown), began, ended, observed: Observed::new(), home };
+            let read = Event {
+                key: at,
+                action: Action::Read(shown),
+                began,
+                ended,
+                observed: Observed::new(),
+                home,
+                may_repeat: false,
+            };
             self.sim.history.filtered_reads.push(read);
         }
         let is_replaced = |(_, numbers): &(_, Vec<u64>)| numbers.iter().any(|number| number & REPLACED != 0);
