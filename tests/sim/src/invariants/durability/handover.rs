@@ -58,9 +58,12 @@ impl Invariant for Handover {
 
     /// Forgets the causal writes that a purged record held or superseded. Their timestamps don't show that: a write
     /// that restarts gets a new timestamp, which can be later than that of a write that supersedes it.
-    fn purged(&mut self, _: &SimState, _: NodeId, at: usize, purged: &Record) -> Verdict {
-        let is_covered = |context: &Context| purged.context().includes(context);
-        self.acked.retain(|Acked { key, context, .. }| *key != at || !context.as_ref().is_some_and(is_covered));
+    fn purged(&mut self, sim: &SimState, _: NodeId, at: usize, purged: &Record) -> Verdict {
+        let is_covered = |Acked { written, context, .. }: &Acked| match context {
+            Some(context) => purged.context().includes(context),
+            None => self.states.is_covered(purged, &sim.keys[at], *written),
+        };
+        self.acked.retain(|acked| acked.key != at || !is_covered(acked));
         Ok(())
     }
 
