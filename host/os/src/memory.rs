@@ -9,6 +9,7 @@ mod machine;
 pub use machine::{LIMIT_BYTES_MIN, Machine};
 
 use mks_logic::model::limits::Limits;
+use std::ops::RangeInclusive;
 
 const MIB: u64 = 1 << 20;
 
@@ -25,6 +26,10 @@ const OUTBOX_BYTES: usize = 128 << 20;
 /// On a node without a memory limit, the buffer for incoming requests holds at least this number of maximum-size batch
 /// requests.
 const INTAKE_BATCHES: usize = 4;
+/// How many threads overlap slow reads for the writer thread, and again for the reader threads.
+const EXTRA_READERS: RangeInclusive<usize> = 4..=64;
+/// The memory of such a thread: its stack, and the pages that the allocator keeps for it.
+const THREAD_BYTES: usize = 1 << 20;
 
 /// The memory that each component of a node may use, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,6 +47,8 @@ pub struct Budget {
     pub intake: usize,
     /// The memory for outgoing messages that are queued for one peer.
     pub outbox: usize,
+    /// The most threads that overlap slow reads for the writer thread. The reader threads together get as many.
+    pub extra_readers: usize,
     /// The node's configured limits, with queue sizes lowered to fit the memory limit.
     pub limits: Limits,
 }
@@ -57,6 +64,7 @@ impl Budget {
             meta_cache: (machine_bytes / META_CACHE_DIVISOR).max(META_CACHE_BYTES_MIN),
             intake: INTAKE_BYTES.max(limits.batch_bytes_max.saturating_mul(INTAKE_BATCHES)),
             outbox: OUTBOX_BYTES,
+            extra_readers: *EXTRA_READERS.end(),
             limits: limits.clone(),
         }
     }
@@ -67,6 +75,7 @@ impl Budget {
     /// - Native engines together get at most two fifths, and sandboxed engines two thirds.
     /// - The metadata cache gets all the rest, even if that is more than in `self`.
     /// - Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
+    /// - The threads that overlap slow reads get a sixteenth together.
     ///
     /// The shares of the queues and of sandboxed engines overlap the cache's. This works because the cache shrinks when
     /// memory runs short.
@@ -91,6 +100,7 @@ impl Budget {
             meta_cache: usable - engine * engines,
             intake: self.intake.min(requests),
             outbox: self.outbox.min(requests),
+            extra_readers: (queue / 2 / THREAD_BYTES).clamp(*EXTRA_READERS.start(), self.extra_readers),
             limits,
         }
     }
@@ -130,6 +140,12 @@ mod tests {
         for bytes in [budget.intake, budget.outbox, budget.limits.operations_bytes_max] {
             assert_eq!(bytes, 20 << 20);
         }
+    }
+
+    #[test]
+    fn the_threads_for_slow_reads_follow_the_limit() {
+        let threads = |mib| unlimited().within(mib * MIB, 1).extra_readers;
+        assert_eq!([256, 512, 1_024, 4_096].map(threads), [5, 13, 29, 64]);
     }
 
     #[test]

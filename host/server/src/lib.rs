@@ -215,7 +215,7 @@ impl StartingNode {
         }
         metrics.register_store(Arc::clone(lifecycle));
         supervisor.notify(Notification::Started);
-        let timers = Arc::<StoreTimers>::default();
+        let timers = Arc::new(StoreTimers::new(basics.budget.extra_readers));
         let log_store = Arc::new(RetryingStore::new(timers.for_writer(&opened.store)));
         let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
         let options = raft_options(&config, &addresses, Arc::clone(&log_store) as _, &timers, wire, &basics);

@@ -28,7 +28,6 @@ pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
 pub use timing::StoreTimers;
 
-use extra_readers::READS_MAX;
 use fair_queue::QueueLimit;
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
@@ -92,7 +91,7 @@ impl Disk {
             let queue = Arc::clone(&read_queue);
             let timed = parts.for_reader();
             threads.push(spawn(&format!("mks-reader-{i}"), &timed, move |parts| {
-                run_read_jobs(parts, &queue, READS_MAX / plan.readers);
+                run_read_jobs(parts, &queue, parts.timers.extra_readers.div_ceil(plan.readers));
             })?);
         }
         let (background, background_queue) = channel();

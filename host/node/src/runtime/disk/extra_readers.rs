@@ -12,9 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// The most reads in flight for the writer thread, and again for all reader threads.
-pub(super) const READS_MAX: usize = 64;
-/// The most bytes of such reads for the writer thread, judged by its recent records.
+/// The most bytes of the reads in flight for the writer thread, judged by its recent records.
 const BYTES_MAX: usize = 16 << 20;
 /// Reads are slow if they take this long on average.
 const SLOW: Duration = Duration::from_micros(60);
@@ -95,6 +93,8 @@ mod tests {
     use super::*;
     use std::ops::ControlFlow;
     use std::sync::Barrier;
+
+    const READS_MAX: usize = 64;
 
     #[test]
     fn one_long_read_is_no_slow_disk_but_a_tenth_of_them_is() {

@@ -103,7 +103,7 @@ impl Rig {
         let parts = DiskParts {
             me: mks_logic::model::id::NodeId(1),
             store,
-            timers: Arc::default(),
+            timers: Arc::new(StoreTimers::new(64)),
             resolve: Arc::clone(&plugins) as _,
             types: Arc::clone(&plugins) as _,
             inspectors: Arc::clone(&plugins) as _,

@@ -1,6 +1,6 @@
 //! Times the calls of the store, including those that have not returned. Overlaps reads that are slow.
 
-use super::extra_readers::{ExtraReaders, READS_MAX, ReadTime};
+use super::extra_readers::{ExtraReaders, ReadTime};
 use bytes::Bytes;
 use mks_logic::port::{Batch, Durability, EngineMemory, Read, Store, StoreError, StoreStats, Table, Visit, VisitValue};
 use mks_logic::protocol::timing::DiskDelay;
@@ -10,21 +10,34 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Collects the longest calls of the store. Each thread has its own timer, so the threads don't contend for a lock.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct StoreTimers {
+    /// The most threads that overlap the slow reads of a thread that commits, or of all reader threads together.
+    pub(super) extra_readers: usize,
     reads: Mutex<Vec<Arc<CallTimer>>>,
     writes: Mutex<Vec<Arc<CallTimer>>>,
 }
 
 impl StoreTimers {
+    #[must_use]
+    pub fn new(extra_readers: usize) -> Self {
+        Self { extra_readers, reads: Mutex::default(), writes: Mutex::default() }
+    }
+
     /// Wraps `store` for a thread that serves reads.
     pub(super) fn for_reader(&self, store: &Arc<dyn Store>) -> Arc<dyn Store> {
-        timed(store, &mut self.reads.lock())
+        self.timed(store, &mut self.reads.lock())
     }
 
     /// Wraps `store` for a thread that commits. Its reads delay its commits, so they count as writes.
     pub fn for_writer(&self, store: &Arc<dyn Store>) -> Arc<dyn Store> {
-        timed(store, &mut self.writes.lock())
+        self.timed(store, &mut self.writes.lock())
+    }
+
+    fn timed(&self, store: &Arc<dyn Store>, timers: &mut Vec<Arc<CallTimer>>) -> Arc<dyn Store> {
+        let store = TimedStore::new(Arc::clone(store), self.extra_readers);
+        timers.push(Arc::clone(&store.timer));
+        Arc::new(store)
     }
 
     /// The age of the oldest running call of a thread that commits.
@@ -40,12 +53,6 @@ impl StoreTimers {
             .map(|longest| longest.as_micros() as u64);
         DiskDelay { read_us, write_us }
     }
-}
-
-fn timed(store: &Arc<dyn Store>, timers: &mut Vec<Arc<CallTimer>>) -> Arc<dyn Store> {
-    let store = TimedStore::new(Arc::clone(store));
-    timers.push(Arc::clone(&store.timer));
-    Arc::new(store)
 }
 
 #[derive(Debug, Default)]
@@ -98,8 +105,13 @@ struct TimedStore {
 }
 
 impl TimedStore {
-    fn new(store: Arc<dyn Store>) -> Self {
-        Self { store, timer: Arc::default(), read_time: Arc::default(), extra_readers: ExtraReaders::new(READS_MAX) }
+    fn new(store: Arc<dyn Store>, extra_readers: usize) -> Self {
+        Self {
+            store,
+            timer: Arc::default(),
+            read_time: Arc::default(),
+            extra_readers: ExtraReaders::new(extra_readers),
+        }
     }
 
     /// Times the wait for each entry of a scan. Neither many entries nor a slow visitor mean that the disk is slow.
@@ -243,7 +255,7 @@ mod tests {
     fn the_writer_hands_slow_reads_to_other_threads() {
         let (slow, mut values) = (Arc::new(SlowStore::default()), Vec::new());
         let keys = Vec::from_iter((0..200).map(|byte| Bytes::from(vec![byte])));
-        TimedStore::new(Arc::clone(&slow) as _).get_each(Table::Records, &keys, &mut |at, value| {
+        TimedStore::new(Arc::clone(&slow) as _, 64).get_each(Table::Records, &keys, &mut |at, value| {
             values.push((at, value.unwrap().unwrap()));
             ControlFlow::Continue(())
         });
@@ -254,7 +266,7 @@ mod tests {
     #[test]
     fn a_scan_is_timed_only_outside_its_visitor() {
         let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
-        let store = TimedStore::new(mks_store::open(&options).unwrap());
+        let store = TimedStore::new(mks_store::open(&options).unwrap(), 1);
         let running = || store.timer.0.lock().running.len();
         let mut inside = None;
         let mut visit = |_: &[u8], _: &[u8]| {
