@@ -67,7 +67,7 @@ pub(super) fn input(file: Option<&Path>, text: Option<&str>) -> Result<Bytes, Fa
     }
     let message = format!(
         "the value has more than {VALUE_BYTES_MAX} bytes, which no node accepts (limits.value_bytes_max). Nothing \
-             was written; split the value"
+         was written; split the value"
     );
     Err(Failure::refused(Fault::new(Reason::TooLarge, message).into()))
 }

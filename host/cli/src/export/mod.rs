@@ -281,7 +281,9 @@ fn begin(target: &mut ExportWriter, args: &ExportArgs, data_type: Option<&str>, 
     if target.saved.is_partial {
         output.remark("this export has only some fields of each value, so it can't bring the values back");
     } else if is_typed && !has_documents && target.saved.data_type.is_none() {
-        output.remark("these readable values can't be imported into this data type. For that, export with --states");
+        output.remark(
+            "only a data type that takes puts can import these readable values. For others, export with --states",
+        );
     }
     if args.states && !is_typed {
         output.remark("--states changes nothing, because the keyspace has no data type");

@@ -110,6 +110,14 @@ impl PartitionId {
         [self.0.to_be_bytes(), bucket.to_be_bytes()].concat().into()
     }
 
+    /// The storage key at which the records after `bucket` begin. `None` after the last bucket of all partitions.
+    pub(crate) fn bucket_end(self, bucket: u16) -> Option<Bytes> {
+        match bucket.checked_add(1) {
+            Some(next) => Some(self.bucket_start(next)),
+            None => self.0.checked_add(1).map(|next| Self(next).bucket_start(0)),
+        }
+    }
+
     /// The half-open range of the storage keys of the partition's records. The last partition ends at a bound above
     /// every valid key.
     pub(crate) fn engine_keys(self) -> (Bytes, Bytes) {

@@ -176,7 +176,7 @@ pub const SLICE_BITS_MAX: u8 = 12;
 pub struct List {
     /// The section of the sketch. If the owner has far more records there, only its first part, with all slices.
     pub section: Section,
-    /// The hash bucket is divided into 2^`bits` slices, as the anti-entropy request specified.
+    /// The section is divided into 2^`bits` slices, as the anti-entropy request specified.
     pub bits: u8,
     /// The indexes of the sub-ranges (*slices*) of this anti-entropy hash bucket in which the two owners' digests
     /// differ, in ascending order.

@@ -140,21 +140,16 @@ fn read(key: &[u8], value: &[u8]) -> DecodedRecord {
     }
 }
 
-fn first_key(partition: PartitionId, bucket: u16) -> u32 {
-    (u32::from(partition.0) << 16) | u32::from(bucket)
-}
-
 /// Scans a partition, starting at the bucket `from`. Reports each bucket whose records seem to differ from its stored
 /// digest.
 fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
-    let end = first_key(partition, u16::MAX).checked_add(1).map(u32::to_be_bytes);
-    let start = first_key(partition, from).to_be_bytes();
+    let (start, end) = (partition.bucket_start(from), partition.bucket_end(u16::MAX));
     let mut scanned = Scanned::default();
     let mut recomputed = Contributions::new();
     let mut bucket = from;
     let mut damaged = Vec::new();
     let mut widths = Widths::default();
-    let done = ports.store.scan(Table::Records, &start, end.as_ref().map(|end| &end[..]), &mut |key, value| {
+    let done = ports.store.scan(Table::Records, &start, end.as_deref(), &mut |key, value| {
         let Some(place) = Place::of_engine_key(key) else { return ControlFlow::Continue(()) };
         let full = scanned.bytes >= SCAN_BYTES_MAX || damaged.len() >= SUSPECTS_MAX;
         if full && place.bucket != bucket {
@@ -204,17 +199,15 @@ fn is_intact(ports: Ports<'_>, place: Place, bytes: &mut u64) -> bool {
         before.filter(|_| before == ports.digests.bucket_sum(place)).map(|digest| (digest, snapshot))
     };
     let Some((mut rest, snapshot)) = (0..SNAPSHOT_ATTEMPTS).find_map(attempt) else { return false };
-    let first = first_key(place.partition, place.bucket);
-    let end = first.checked_add(1).map(u32::to_be_bytes);
-    let done =
-        snapshot.scan(Table::Records, &first.to_be_bytes(), end.as_ref().map(|end| &end[..]), &mut |key, value| {
-            *bytes += (key.len() + value.len()) as u64;
-            if let DecodedRecord::Versions(_, rows) = read(key, value) {
-                let hash = digest::key_hash(key);
-                rest = rows.iter().fold(rest, |rest, row| rest.wrapping_sub(digest::contribution(hash, row)));
-            }
-            ControlFlow::Continue(())
-        });
+    let (start, end) = (place.partition.bucket_start(place.bucket), place.partition.bucket_end(place.bucket));
+    let done = snapshot.scan(Table::Records, &start, end.as_deref(), &mut |key, value| {
+        *bytes += (key.len() + value.len()) as u64;
+        if let DecodedRecord::Versions(_, rows) = read(key, value) {
+            let hash = digest::key_hash(key);
+            rest = rows.iter().fold(rest, |rest, row| rest.wrapping_sub(digest::contribution(hash, row)));
+        }
+        ControlFlow::Continue(())
+    });
     done.is_ok() && rest == 0
 }
 
@@ -246,11 +239,10 @@ impl Widths {
 /// # Errors
 /// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
 fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checked, StoreError> {
-    let first = first_key(partition, bucket);
-    let end = first.checked_add(1).map(u32::to_be_bytes);
+    let (start, end) = (partition.bucket_start(bucket), partition.bucket_end(bucket));
     let mut checked = Checked::default();
     let mut recomputed: BTreeMap<(KeyspaceId, Epoch), u128> = BTreeMap::new();
-    ports.store.scan(Table::Records, &first.to_be_bytes(), end.as_ref().map(|end| &end[..]), &mut |key, value| {
+    ports.store.scan(Table::Records, &start, end.as_deref(), &mut |key, value| {
         checked.records += 1;
         checked.bytes += (key.len() + value.len()) as u64;
         match read(key, value) {

@@ -143,8 +143,8 @@ pub struct Session {
     copy: Option<CopyCursor>,
     /// Whether the session may still begin a copy, if it finds that this node lacks most of a large bucket.
     may_copy: bool,
-    /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
-    /// sent all records that the peer lacks in that bucket.
+    /// The fingerprints of the peer's records, one list for each section. A list is removed once this node has sent all
+    /// records that the peer lacks in that section.
     lists: Vec<List>,
     /// The storage key up to which this node has sent the records that the peer lacks. `None` before the records are
     /// compared.

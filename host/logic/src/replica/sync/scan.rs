@@ -73,10 +73,9 @@ impl RangeScan<'_> {
         (after, upto): (&[u8], &[u8]),
         mut visit: impl FnMut(HashedRecord<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let first_key = |bucket: u16| (u32::from(self.range.partition.0) << 16) | u32::from(bucket);
-        let start = first_key(*buckets.start()).to_be_bytes();
+        let start = self.range.partition.bucket_start(*buckets.start());
         let start = if after < &start[..] { start.to_vec() } else { [after, &[0]].concat() };
-        let buckets_end = first_key(*buckets.end()).checked_add(1).map(|end| end.to_be_bytes().to_vec());
+        let buckets_end = self.range.partition.bucket_end(*buckets.end()).map(|end| end.to_vec());
         let end = buckets_end.into_iter().chain((!upto.is_empty()).then(|| [upto, &[0]].concat())).min();
         if end.as_ref().is_some_and(|end| *end <= start) {
             return Ok(());

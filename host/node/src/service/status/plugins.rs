@@ -67,7 +67,7 @@ fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quar
         Role::DataType | Role::DocumentType => {
             format!("until then, operations and queries fail in these keyspaces: {keyspaces}")
         }
-        Role::Inspector => format!("until then, puts fail in these keyspaces: {keyspaces}"),
+        Role::Inspector => format!("until then, puts and operations fail in these keyspaces: {keyspaces}"),
     };
     let Quarantine { node, reason, .. } = quarantine;
     let ends = if ends { ", which ends by itself" } else { "" };
@@ -103,7 +103,9 @@ fn missing_plugin_text(name: &str, role: Role, keyspaces: &str, why: &str, runs:
             Role::DataType | Role::DocumentType => format!(
                 "PLUGIN_DRIFT: until then, operations and queries on keyspaces {keyspaces} fail through this node"
             ),
-            Role::Inspector => format!("until then, puts into keyspaces {keyspaces} fail through this node"),
+            Role::Inspector => {
+                format!("until then, puts and operations in keyspaces {keyspaces} fail through this node")
+            }
         },
     };
     format!("this node does not have plugin {name} ({why}) and keeps trying to get it; {meanwhile}")
