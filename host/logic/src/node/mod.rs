@@ -157,11 +157,11 @@ pub(crate) enum OpKind {
     Batch(BatchOp),
     /// A CRDT update, a CRDT query, or a get whose siblings a resolver plugin merges. It first waits for a quorum read,
     /// and then for the plugin.
-    Plugin(PluginOp),
+    Plugin(Box<PluginOp>),
     /// A put or a batch that waits for the validators of its keyspaces.
     Validation(Box<requests::dispatch::validation::ValidationOp>),
     /// A retry in a causal keyspace. It waits for the owners to say whether they have applied an earlier attempt.
-    Dedup(DedupOp),
+    Dedup(Box<DedupOp>),
     /// A linearizable read that tries to answer in one round trip.
     Peek(Box<requests::linearizable::Peek>),
     /// A linearizable request that waits for a Paxos round of its key.
@@ -171,7 +171,7 @@ pub(crate) enum OpKind {
     /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
         to: NodeId,
-        request: Request,
+        request: Box<Request>,
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
     },

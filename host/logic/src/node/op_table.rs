@@ -5,6 +5,7 @@ use crate::model::id::Epoch;
 use crate::model::time::MonoUs;
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -12,8 +13,8 @@ use alloc::vec::Vec;
 #[derive(Debug, Default)]
 pub(crate) struct OpTable {
     /// The operations that this node coordinates, keyed by tag. A tag is the id that matches the owners' answers to an
-    /// operation.
-    by_tag: BTreeMap<Tag, Op>,
+    /// operation. The boxes keep the map from moving several large entries for each insertion and removal.
+    by_tag: BTreeMap<Tag, Box<Op>>,
     /// The memory used by operations that have not replied yet.
     unreplied_bytes: usize,
     /// The number of operations in `by_tag` for which [`Op::keeps_client_waiting`] is true.
@@ -36,11 +37,11 @@ pub(crate) struct OpTable {
 
 impl OpTable {
     pub(crate) fn get(&self, tag: &Tag) -> Option<&Op> {
-        self.by_tag.get(tag)
+        self.by_tag.get(tag).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, tag: &Tag) -> Option<&mut Op> {
-        self.by_tag.get_mut(tag)
+        self.by_tag.get_mut(tag).map(Box::as_mut)
     }
 
     pub(crate) fn contains(&self, tag: &Tag) -> bool {
@@ -48,7 +49,7 @@ impl OpTable {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Tag, &Op)> {
-        self.by_tag.iter()
+        self.by_tag.iter().map(|(tag, op)| (tag, &**op))
     }
 
     pub(crate) fn tags(&self) -> Vec<Tag> {
@@ -59,7 +60,7 @@ impl OpTable {
         self.deadlines.insert((op.deadline, tag));
         self.unreplied_bytes += op.bytes;
         self.awaited += usize::from(op.keeps_client_waiting());
-        let replaced = self.by_tag.insert(tag, op);
+        let replaced = self.by_tag.insert(tag, Box::new(op));
         debug_assert!(replaced.is_none(), "each operation has its own tag");
     }
 
@@ -83,7 +84,7 @@ impl OpTable {
             self.unreplied_bytes -= op.bytes;
         }
         self.awaiting_epoch.remove(&tag);
-        Some(op)
+        Some(*op)
     }
 
     /// Keeps an operation that has replied until the given time, to collect the answers of slow owners.
@@ -110,7 +111,7 @@ impl OpTable {
 
     /// Brings the hedge timers of the chosen operations forward to `now`.
     pub(crate) fn hedge_now(&mut self, now: MonoUs, is_chosen: impl Fn(&Op) -> bool) {
-        let timers = self.hedges.extract_if(.., |(_, tag)| self.by_tag.get(tag).is_some_and(&is_chosen));
+        let timers = self.hedges.extract_if(.., |(_, tag)| self.by_tag.get(tag).is_some_and(|op| is_chosen(op)));
         let timers: Vec<_> = timers.map(|(_, tag)| (now, tag)).collect();
         self.hedges.extend(timers);
     }

@@ -81,7 +81,7 @@ impl Node {
                 // A peer on an earlier release forwards a request without the id of the client's connection. Use the
                 // peer's node id as the connection id.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
-                let request = Request { deadline_ms, connection, reach: request.reach.forwarded_by(from), ..request };
+                let request = Request { deadline_ms, connection, reach: request.reach.forwarded_by(from), ..*request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);
             }
             Message::Forwarded { tag, reply } => self.on_forwarded(step, tag, from, reply),

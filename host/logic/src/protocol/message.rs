@@ -118,7 +118,7 @@ pub enum Message {
     /// A node that does not own the key passes the client's request to an owner. A request is forwarded once at most.
     Forward {
         tag: Tag,
-        request: Request,
+        request: Box<Request>,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
         /// The owner's incarnation at the first attempt, or zero to skip the check. An owner that has restarted since

@@ -318,7 +318,7 @@ mod tests {
     }
 
     fn keep(hint: Hint) -> HintWork {
-        HintWork::Keep(hint, Durability::Os)
+        HintWork::Keep(hint.into(), Durability::Os)
     }
 
     fn done(disk: &Disk, work_: HintWork) -> HintOutcome {
@@ -429,7 +429,7 @@ mod tests {
     fn a_hint_that_counted_survives_a_power_cut_and_shows_in_the_count() {
         let disk = Disk::default();
         let counted = Hint { counted: true, ..hint(3, 1, "a") };
-        done(&disk, HintWork::Keep(counted.clone(), Durability::Sync));
+        done(&disk, HintWork::Keep(counted.clone().into(), Durability::Sync));
         done(&disk, keep(hint(3, 2, "b")));
         disk.lose_power();
         assert_eq!(loaded(&disk, None, 10, 1 << 20), [counted]);

@@ -157,7 +157,8 @@ impl Server {
         let served = Arc::clone(&served_connection);
         let service = service_fn(move |request| {
             let served_connection = Arc::clone(&served);
-            async move { Ok::<_, Infallible>(served_connection.call(request).await) }
+            // hyper and tokio move a future several times, and this one has 2 KiB.
+            Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
         let io = TokioIo::new(Rewound::new(head, CorkedStream::new(stream), move |bytes: &mut [u8]| {

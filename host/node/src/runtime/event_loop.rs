@@ -21,6 +21,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Entry, State};
 use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::model::time::{MonoUs, Now};
 use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
 use mks_logic::protocol::answer::Reply;
@@ -45,6 +46,10 @@ const GATHER_ROUNDS_MAX: usize = 4;
 /// The loop passes on its output after this many looks that found no input. A request takes two turns of the runtime
 /// from its socket to the loop.
 const GATHER_MISSES_MAX: usize = 2;
+/// After this many vain attempts in a row to gather input, the loop makes only one in [`GATHER_PROBE_PERIOD`]. On a
+/// quiet node, each attempt would add two system calls to a request.
+const GATHER_FAILURES_MAX: usize = 8;
+const GATHER_PROBE_PERIOD: usize = 16;
 /// The loop passes on its output as soon as that has this many disk jobs, messages and replies.
 const GATHER_OUTPUT_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
@@ -118,7 +123,7 @@ struct PendingRequest {
     waiter: Waiter,
     /// The operation kind under which metrics count this request. `None` if they ignore it.
     kind: Option<OperationKind>,
-    since: Instant,
+    since_us: MonoUs,
 }
 
 struct EventLoop {
@@ -150,6 +155,8 @@ struct EventLoop {
     /// Why the event loop must exit after the current iteration. `None` while the loop should keep running.
     exit: Option<ExitReason>,
     traced: Option<Steps>,
+    /// The iterations with output since [`Self::gather`] last found input.
+    gathered_nothing: usize,
 }
 
 /// Runs the event loop until `stop` is set, the store fails, or a newer process takes over this node's id. Before
@@ -175,6 +182,7 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
         change: None,
         speed: SpeedMonitor::default(),
         exit: None,
+        gathered_nothing: 0,
         traced: parts.tracer.clone().map(Steps::new),
         parts,
     };
@@ -211,8 +219,8 @@ impl EventLoop {
                 }
                 n = self.parts.calls.recv_many(&mut calls, CALL_BATCH_MAX) => {
                     if n == 0 { return ExitReason::Stopped; }
-                    let since = Instant::now();
-                    calls.drain(..).for_each(|call| self.call(call, since));
+                    let now = self.parts.links.clock.now();
+                    calls.drain(..).for_each(|call| self.call(now, call));
                 }
                 Some(call) = self.parts.operators.recv() => match call {
                     OperatorCall::Repair(call) => self.repair(call),
@@ -242,6 +250,10 @@ impl EventLoop {
 
     /// Lets the other tasks read their sockets, and handles the input that they deliver.
     async fn gather(&mut self) {
+        self.gathered_nothing += usize::from(self.held_back() > 0);
+        if self.gathered_nothing > GATHER_FAILURES_MAX && !self.gathered_nothing.is_multiple_of(GATHER_PROBE_PERIOD) {
+            return;
+        }
         let mut misses = 0;
         for _ in 0..GATHER_ROUNDS_MAX {
             if misses == GATHER_MISSES_MAX || !(1..GATHER_OUTPUT_MAX).contains(&self.held_back()) {
@@ -250,15 +262,20 @@ impl EventLoop {
             tokio::task::yield_now().await;
             let events = self.parts.events.len();
             let calls = self.parts.calls.len();
-            misses += usize::from(events + calls == 0);
+            if events + calls == 0 {
+                misses += 1;
+                continue;
+            }
+            self.gathered_nothing = 0;
             for _ in 0..events.min(EVENT_BATCH_MAX) {
                 let Ok(event) = self.parts.events.try_recv() else { break };
                 self.event(event);
             }
-            let since = Instant::now();
+            // The calls that were counted have all arrived before this reading.
+            let now = self.parts.links.clock.now();
             for _ in 0..calls.min(CALL_BATCH_MAX) {
                 let Ok(call) = self.parts.calls.try_recv() else { break };
-                self.call(call, since);
+                self.call(now, call);
             }
         }
     }
@@ -295,7 +312,10 @@ impl EventLoop {
                 self.step(Input::Link { peer, up });
             }
             Event::Arrived { peer } => self.step(Input::Arrived { peer }),
-            Event::Done(jobs) => jobs.into_iter().for_each(|done| self.step(Input::Done(done))),
+            Event::Done(jobs) => {
+                let now = self.parts.links.clock.now();
+                jobs.into_iter().for_each(|done| self.step_at(now, Input::Done(done), None));
+            }
             Event::StoreBroken(reason) => self.exit = Some(ExitReason::StoreBroken(reason)),
         }
     }
@@ -304,28 +324,29 @@ impl EventLoop {
         if let (Some(sent_us), Some(link)) = (sent_us, self.links.get(&from)) {
             link.note_frame(sent_us);
         }
-        self.step(Input::Timing { from, timing });
+        let now = self.parts.links.clock.now();
+        self.step_at(now, Input::Timing { from, timing }, None);
         if self.levels.insert(from, level) != Some(level) {
-            self.step(Input::Supports { peer: from, level });
+            self.step_at(now, Input::Supports { peer: from, level }, None);
         }
         if messages.is_empty() {
-            self.step(Input::Clock { from, clock });
+            self.step_at(now, Input::Clock { from, clock }, None);
         }
         for message in messages {
             let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
-            self.step_traced(Input::Peer { from, clock, message }, trace);
+            self.step_at(now, Input::Peer { from, clock, message }, trace);
         }
     }
 
-    fn call(&mut self, Call { request, waiter, trace }: Call, since: Instant) {
+    fn call(&mut self, now: Now, Call { request, waiter, trace }: Call) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let kind = request.operation.is_measured().then(|| request.operation.kind());
         if kind.is_some() {
             self.parts.metrics.traffic.request(&request.operation);
         }
-        self.waiting.insert(ticket, PendingRequest { waiter, kind, since });
-        self.step_traced(Input::Client { ticket, request }, trace);
+        self.waiting.insert(ticket, PendingRequest { waiter, kind, since_us: now.mono_us });
+        self.step_at(now, Input::Client { ticket, request }, trace);
     }
 
     /// Starts anti-entropy for an operator. Replies with the statistics from just before it, as a baseline for
@@ -350,19 +371,21 @@ impl EventLoop {
     }
 
     fn step(&mut self, input: Input) {
-        self.step_traced(input, None);
+        self.step_at(self.parts.links.clock.now(), input, None);
     }
 
     /// Passes one input to the node's state machine and executes the resulting effects. If the metadata cache answers a
     /// requested read at once, that answer becomes the next input.
-    fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
+    ///
+    /// Inputs that have arrived together share `now`. It must have been read after they arrived.
+    fn step_at(&mut self, now: Now, input: Input, mut trace: Option<Parent>) {
         let mut effects = std::mem::take(&mut self.effects);
         let mut next = Some(input);
         while let Some(input) = next {
             if let Some(traced) = &mut self.traced {
                 traced.input(&input, trace.take());
             }
-            self.parts.node.step(self.parts.links.clock.now(), input, &*self.parts.resolve, &mut effects);
+            self.parts.node.step(now, input, &*self.parts.resolve, &mut effects);
             self.parts.links.clock.set_hlc(self.parts.node.clock());
             for effect in effects.drain(..) {
                 self.execute(effect);
@@ -400,9 +423,9 @@ impl EventLoop {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        if let Some(PendingRequest { waiter, kind, since }) = self.waiting.remove(&ticket) {
+        if let Some(PendingRequest { waiter, kind, since_us }) = self.waiting.remove(&ticket) {
             if let Some(kind) = kind {
-                self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
+                self.parts.metrics.reply(kind, &reply, self.parts.links.clock.mono_us().saturating_sub(since_us));
             }
             match waiter {
                 Waiter::One(_) => self.replies.push((waiter, reply)),

@@ -133,7 +133,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Read { tag, key: key("a"), epoch: Epoch(3), ring_digest: RingDigest(8), want: Want::Digest },
         Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version(3, 4, Some(b"other")))) },
         Message::Found { tag, outcome: ReadOutcome::Digest(1) },
-        Message::Forward { tag, request, remaining_ms: 77, incarnation: Incarnation(3) },
+        Message::Forward { tag, request: Box::new(request), remaining_ms: 77, incarnation: Incarnation(3) },
         Message::Forwarded { tag, reply: Err(OpError::NoOwner) },
         Message::Forwarded {
             tag,

@@ -246,8 +246,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let put = request_of(Operation::Put { key: lock(), value: "mine".into() });
     let request = Request { condition: Some(Condition::Absent), ..put };
     let own = encode_request(&request).to_vec();
-    let forward =
-        encoded(vec![Message::Forward { tag: Tag(5), request, remaining_ms: 800, incarnation: Incarnation(0) }]);
+    let forward = encoded(vec![Message::Forward {
+        tag: Tag(5),
+        request: Box::new(request),
+        remaining_ms: 800,
+        incarnation: Incarnation(0),
+    }]);
     for message in paxos(FORMED.epoch) {
         let (frame, wait) = (encoded(vec![message]), (6 + 8 * 12, Vec::new()));
         seeds.push(script([(0, forward.clone()), (0, frame.clone()), (1, frame), (4, own.clone()), wait]));

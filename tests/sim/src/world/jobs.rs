@@ -24,7 +24,7 @@ impl World {
     pub(crate) fn submit_job(&mut self, id: NodeId, job: Job) {
         self.commit_offers_before(id, &job);
         match job {
-            Job::Write(job) => self.write_soon(id, job),
+            Job::Write(job) => self.write_soon(id, *job),
             Job::Read(job) => self.read_soon(id, job),
             Job::List(job) => self.list_soon(id, job),
             Job::Plugin(job) => self.call_plugin(id, job),
@@ -80,11 +80,11 @@ impl World {
         let mutation = self.sim.plan.mutation;
         job.fresh &= mutation != Some(Mutation::NoFreshMark);
         if mutation == Some(Mutation::AckBeforeCommit) {
-            self.report_done(id, 0, Job::Write(job.clone()).done(Outcome::Written(WriteOutcome::Stored)));
+            self.report_done(id, 0, job.clone().done(WriteOutcome::Stored));
         }
         self.mutate_write(id, &mut job);
         if !self.mutate_erasure(&mut job) {
-            return self.report_done(id, 0, Job::Write(job).done(Outcome::Written(WriteOutcome::Stored)));
+            return self.report_done(id, 0, job.done(WriteOutcome::Stored));
         }
         self.machine(id).waiting.push(job);
         self.commit_soon(id);
@@ -134,7 +134,7 @@ impl World {
                     dot.skipped = 0;
                 }
                 self.mutate_outcome(&mut outcome);
-                self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
+                self.report_done(id, delay, job.done(outcome));
             }
         }
         if stopped {
@@ -160,7 +160,7 @@ impl World {
             disk.stop();
         }
         for (job, outcome) in written {
-            self.report_done(id, 0, Job::Write(job).done(Outcome::Written(outcome)));
+            self.report_done(id, 0, job.done(outcome));
         }
         if self.machine(id).disk.is_stopped() {
             self.die_soon(id, 0);

@@ -46,6 +46,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 use crate::protocol::message::{Message, Tag, WriteOutcome};
 use crate::protocol::request::Request;
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -131,7 +132,7 @@ impl Node {
         };
         let tag = self.next_tag();
         let bytes = op.request.bytes();
-        self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Dedup(op) });
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Dedup(Box::new(op)) });
         self.start_claim(step, tag, Hlc::ZERO);
         Ok(())
     }
@@ -247,7 +248,7 @@ impl Node {
         let Some(Op { waiter, deadline, kind: OpKind::Dedup(op), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
-        let DedupOp { request, key, write, claim, began, .. } = op;
+        let DedupOp { request, key, write, claim, began, .. } = *op;
         let result = DedupResult { claim, known, began };
         if let Err(error) = self.start_checked_write(step, (waiter, deadline), request, key, write, result) {
             self.reply(step, waiter, Err(error));

@@ -12,6 +12,7 @@ use crate::protocol::error::{OpError, WriteEffect};
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
 /// After this many owners, a lost link ends a request. A refusal does not: only the last owner may be able to write.
@@ -47,7 +48,7 @@ impl Node {
             self.attempts.forwarded(id, delegate);
         }
         tried.insert(delegate.owner);
-        let forward = OpKind::Forward { to: delegate.owner, request, place, tried };
+        let forward = OpKind::Forward { to: delegate.owner, request: Box::new(request), place, tried };
         self.send_forward(step, client, forward, delegate.pinned.unwrap_or(Incarnation(0)));
         Ok(())
     }
@@ -177,7 +178,7 @@ impl Node {
             self.note_unknown_outcome(waiter, &request);
             request.retried = true;
         }
-        match (self.forward(step, (waiter, deadline), request, place, tried), refusal) {
+        match (self.forward(step, (waiter, deadline), *request, place, tried), refusal) {
             (Ok(()), _) => {}
             // The last owner's reason tells more than the fact that no other owner is left.
             (Err(OpError::NoOwner | OpError::NoAdmittedOwner), Some(error)) | (Err(error), _) => {

@@ -122,7 +122,7 @@ impl Node {
         let wait_us =
             self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);
         tried.insert(to);
-        let forward = OpKind::Forward { to, request, place, tried };
+        let forward = OpKind::Forward { to, request: Box::new(request), place, tried };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
         // A timer that is due at once could pass the request around without end, within one step.
         self.ops.hedges.insert((step.now.mono_us + wait_us.max(1), tag));
@@ -187,7 +187,7 @@ impl Node {
         else {
             return impossible();
         };
-        self.route_again(step, (waiter, deadline), request, tried, may_have_run);
+        self.route_again(step, (waiter, deadline), *request, tried, may_have_run);
     }
 
     /// Passes the requests of a failed round to a faster proposer. On a busy key, that one would abort all further

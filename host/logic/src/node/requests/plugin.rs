@@ -33,6 +33,7 @@ use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica;
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -129,8 +130,14 @@ impl Node {
         let tag = self.next_tag();
         let bytes = request.bytes();
         let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.view.state.epoch };
-        let kind =
-            OpKind::Plugin(PluginOp { request, key: key.clone(), call, begun: step.now.mono_us, began, pending: None });
+        let kind = OpKind::Plugin(Box::new(PluginOp {
+            request,
+            key: key.clone(),
+            call,
+            begun: step.now.mono_us,
+            began,
+            pending: None,
+        }));
         self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
         let waiter = Waiter::Plugin(tag);
         if !is_linearizable {
@@ -201,7 +208,7 @@ impl Node {
         let Some(Op { waiter, deadline, kind: OpKind::Plugin(op), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
-        let PluginOp { request, key, begun, .. } = op;
+        let PluginOp { request, key, begun, .. } = *op;
         // Check again whether this CRDT operation is a duplicate. If this node stalled during the quorum read, the
         // client may have retried the operation on another node.
         let retry = self.receipt_to_find(step, &request, &key, &action.input(), begun);

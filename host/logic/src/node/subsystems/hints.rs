@@ -22,6 +22,7 @@ use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork, Job, JobId};
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -223,7 +224,7 @@ impl Hints {
         queue.changing += 1;
         queue.grown = true;
         self.bytes = total;
-        self.start_job(cx, HintJobFor::Keep(kept, waiter), HintWork::Keep(hint, durability));
+        self.start_job(cx, HintJobFor::Keep(kept, waiter), HintWork::Keep(Box::new(hint), durability));
         Ok(())
     }
 

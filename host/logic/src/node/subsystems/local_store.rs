@@ -14,6 +14,7 @@ use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Apply, ApplyAction, Job, WriteJob};
 use crate::protocol::message::Refused;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// A write for one owner: the body of a [`Message::Write`], plus options that only local writes use.
@@ -179,5 +180,5 @@ pub(crate) fn submit_write(
         apply,
         receipt,
     };
-    cx.out.push(Effect::Disk(Job::Write(job)));
+    cx.out.push(Effect::Disk(Job::Write(Box::new(job))));
 }

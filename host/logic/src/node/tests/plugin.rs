@@ -177,7 +177,7 @@ fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
     let mut solo = solo();
     let forward = |incarnation| Message::Forward {
         tag: crate::protocol::message::Tag(5),
-        request: apply("a"),
+        request: apply("a").into(),
         remaining_ms: 50,
         incarnation: Incarnation(incarnation),
     };
@@ -194,7 +194,7 @@ fn an_operation_that_gets_no_plugin_time_is_busy_and_can_be_sent_again() {
         let out = solo.submit(apply("a"));
         let out = read(&mut solo, &out);
         let job = out.iter().find_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job) } else { None });
-        let Some(WriteJob { job, apply: Some(apply), .. }) = job else { panic!("{out:?}") };
+        let Some(WriteJob { job, apply: Some(apply), .. }) = job.map(AsRef::as_ref) else { panic!("{out:?}") };
         assert!(apply.until.is_some() && apply.action == ApplyAction::Operate("a".into()), "{apply:?}");
         let refusal = WriteOutcome::NotApplied(TypeError::NoSpace("too many wait".into()));
         let out = solo.feed(done(*job, Outcome::Written(refusal)));
@@ -244,7 +244,8 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
         // Check that the node starts no work that calls the quarantined CRDT plugin. A write for read repair is
         // allowed, because it does not call the plugin.
         let asks = |effect: &Effect| {
-            matches!(effect, Effect::Disk(Job::Plugin(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
+            matches!(effect, Effect::Disk(Job::Plugin(_)))
+                || matches!(effect, Effect::Disk(Job::Write(job)) if job.apply.is_some())
         };
         assert!(sends(&out).is_empty() && !out.iter().any(asks), "{out:?}");
     }

@@ -93,6 +93,6 @@ fn a_restarted_owner_names_its_restart_if_a_write_is_for_its_earlier_process() {
     let (me, from) = (owners(&plain, &key("k"))[0], non_owner(&plain, &key("k")));
     let mut solo = Solo::member(me.0, &region_with_restarted(me));
     let (tag, incarnation) = (Tag(7), Incarnation(me.0));
-    let out = solo.receive(from, Message::Forward { tag, request: put("v"), remaining_ms: 100, incarnation });
+    let out = solo.receive(from, Message::Forward { tag, request: put("v").into(), remaining_ms: 100, incarnation });
     assert_eq!(sends(&out), [(from, Message::Forwarded { tag, reply: Err(OpError::NotAdmitted) })]);
 }

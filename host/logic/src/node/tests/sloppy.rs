@@ -176,7 +176,7 @@ fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
 
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, work: HintWork::Load { .. } } = hint_job(&load) else { panic!("{load:?}") };
-    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![*hint], damaged: vec![] })));
     let (to, tag) = match &sends(&out)[..] {
         [(to, Message::Write { tag, fresh: false, durability: Durability::Sync, .. })] => (*to, *tag),
         other => panic!("{other:?}"),
@@ -284,7 +284,7 @@ fn deliver_orphan_hint(fallback: NodeId) -> bool {
     assert_eq!(solo.node.hints().count(), 1, "a counted hint stays");
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, .. } = hint_job(&load);
-    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![*hint], damaged: vec![] })));
     let owners = owners(&state, &key("k"));
     let is_owner = owners.contains(&fallback);
     let out = if is_owner {

@@ -128,7 +128,12 @@ fn a_stalled_owner_keeps_a_put_that_it_has_begun() {
 fn a_stalled_owner_refuses_a_forwarded_causal_put_unless_it_may_be_retried() {
     let mut solo = measured([1, 1]);
     stall_disk(&mut solo);
-    let forward = |request| Message::Forward { tag: Tag(1), request, remaining_ms: 9, incarnation: Incarnation(0) };
+    let forward = |request: Request| Message::Forward {
+        tag: Tag(1),
+        request: request.into(),
+        remaining_ms: 9,
+        incarnation: Incarnation(0),
+    };
     own_write(&solo.receive(NodeId(2), forward(causal_put(1))));
     let sent = sends(&solo.receive(NodeId(2), forward(Request { request_id: None, ..causal_put(2) })));
     assert!(matches!(sent[..], [(_, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{sent:?}");

@@ -7,6 +7,7 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::Durability;
 use crate::protocol::message::Refused;
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -47,12 +48,11 @@ pub struct HintJob {
 
 /// The kinds of disk work on hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[expect(clippy::large_enum_variant, reason = "nearly all jobs store a hint")]
 pub enum HintWork {
     /// Count a part of the stored hints, from the one after `after` on. The node counts them all once, at its start.
     Count { after: Option<HintId> },
     /// Store a hint with this durability.
-    Keep(Hint, Durability),
+    Keep(Box<Hint>, Durability),
     /// Read the next hints for an owner.
     Load {
         owner: NodeId,

@@ -35,7 +35,7 @@ pub struct JobId(pub u64);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Job {
     /// Merges a version into a record.
-    Write(WriteJob),
+    Write(Box<WriteJob>),
     /// Reads a record or its digest.
     Read(ReadJob),
     /// Confirms that an operation has left no receipt. It answers like a write with [`ApplyAction::Dedup`].
@@ -118,8 +118,7 @@ impl Job {
     #[must_use]
     pub const fn id(&self) -> JobId {
         match self {
-            Self::Write(WriteJob { job, .. })
-            | Self::Read(ReadJob { job, .. })
+            Self::Read(ReadJob { job, .. })
             | Self::Receipt(ReceiptJob { job, .. })
             | Self::List(ListJob { job, .. })
             | Self::Plugin(PluginJob { job, .. })
@@ -129,6 +128,7 @@ impl Job {
             | Self::Move(MoveJob { job, .. })
             | Self::Gc(GcJob { job, .. })
             | Self::Bound(BoundJob { job, .. }) => *job,
+            Self::Write(write) => write.job,
             Self::Decide(decide) => decide.job,
             Self::Pack(pack) => pack.job,
         }
@@ -164,27 +164,30 @@ impl Job {
     /// event names the key that the job changed or found corrupt.
     #[must_use]
     pub fn done(self, outcome: Outcome) -> Done {
-        let job = self.id();
-        let damaged = match (&self, &outcome) {
+        match (self, outcome) {
+            (Self::Write(job), Outcome::Written(written)) => job.done(written),
+            (job, outcome) => {
+                let (id, damaged) = (job.id(), job.damaged_key(&outcome));
+                Done { job: id, outcome, changed: job.changed_key(), damaged }
+            }
+        }
+    }
+
+    fn damaged_key(&self, outcome: &Outcome) -> Option<Key> {
+        match (self, outcome) {
             (_, Outcome::Compared(Found::Damaged(key))) => Some(key.clone()),
-            (Self::Write(WriteJob { key, .. }) | Self::Read(ReadJob { key, .. }), _) => {
+            (Self::Read(ReadJob { key, .. }), _) => {
                 (outcome.refusal() == Some(Refused::DamagedRecord)).then(|| key.clone())
             }
             _ => None,
-        };
-        let changed = self.changed_key(&outcome);
-        Done { job, outcome, changed, damaged }
+        }
     }
 
     /// Returns the key whose value this disk operation may have changed. The `match` lists every kind of `Job`, so
     /// that the compiler flags a new kind.
-    fn changed_key(self, outcome: &Outcome) -> Option<Key> {
+    fn changed_key(self) -> Option<Key> {
         match self {
-            Self::Write(job) => {
-                // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
-                let is_stored = matches!(outcome, Outcome::Written(written) if written.is_stored());
-                (is_stored || outcome.refusal().is_some()).then_some(job.key)
-            }
+            Self::Write(job) => Some(job.key),
             Self::Scrub(job) => match job.work {
                 ScrubWork::Restore { key, .. } => Some(key),
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } | ScrubWork::Save(_) => None,
@@ -204,6 +207,18 @@ impl Job {
             Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => None,
             Self::Receipt(_) | Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => None,
         }
+    }
+}
+
+impl WriteJob {
+    /// Pairs this job with its outcome.
+    #[must_use]
+    pub fn done(self, written: WriteOutcome) -> Done {
+        // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
+        let may_have_changed = written.is_stored() || matches!(written, WriteOutcome::Refused(_));
+        let damaged = matches!(written, WriteOutcome::Refused(Refused::DamagedRecord)).then(|| self.key.clone());
+        let changed = may_have_changed.then_some(self.key);
+        Done { job: self.job, outcome: Outcome::Written(written), changed, damaged }
     }
 }
 
@@ -246,7 +261,7 @@ mod tests {
 
     #[test]
     fn a_job_reports_its_key_as_changed_unless_it_is_certainly_unchanged() {
-        let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))));
+        let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))).into());
         let changed = |outcome| write().done(Outcome::Written(outcome)).changed;
         assert_eq!(changed(WriteOutcome::Stored), Some(key("k")));
         assert_eq!(changed(WriteOutcome::Refused(Refused::Store)), Some(key("k")));

@@ -283,7 +283,7 @@ fn a_disk_is_durably_drained_once_it_has_no_hint_up_to_the_epoch() {
         let Version { dot, written, epoch, .. } = version;
         let id = HintId { owner: NodeId(3), partition: PartitionId(1), epoch, written, dot };
         let hint = Hint { id, key: key("k"), version, superseded: Context::default(), counted: false };
-        let work = HintWork::Keep(hint, Durability::Os);
+        let work = HintWork::Keep(hint.into(), Durability::Os);
         hint::work(&disk, &[HintJob { job: JobId(1), work }]);
         id
     };

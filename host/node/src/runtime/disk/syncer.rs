@@ -4,7 +4,7 @@
 //! the next group larger.
 
 use super::parts::DiskParts;
-use mks_logic::protocol::job::{Job, Outcome, WriteJob};
+use mks_logic::protocol::job::WriteJob;
 use mks_logic::protocol::message::WriteOutcome;
 use mks_logic::replica;
 use std::sync::mpsc::Receiver;
@@ -18,7 +18,7 @@ pub(super) struct CommittedGroup {
 impl CommittedGroup {
     /// Sends the outcomes to the event loop. Returns false if the calling thread must stop.
     pub(super) fn report(self, parts: &DiskParts) -> bool {
-        let done = |(job, outcome)| Job::Write(job).done(Outcome::Written(outcome));
+        let done = |(job, outcome)| WriteJob::done(job, outcome);
         parts.report(self.jobs.into_iter().zip(self.outcomes).map(done).collect())
     }
 

@@ -211,7 +211,7 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
 
 fn operation(job: u64, keyspace: u8, until: MonoUs) -> Job {
     let apply = Apply { until: Some(until), ..Apply::new(ApplyAction::Operate(large(job))) };
-    Job::Write(WriteJob { apply: Some(apply), ..put(job, keyspace, Role::DataType) })
+    Job::Write(Box::new(WriteJob { apply: Some(apply), ..put(job, keyspace, Role::DataType) }))
 }
 
 #[tokio::test]
@@ -246,7 +246,7 @@ async fn slow_operations_leave_the_writer_free_and_run_once_in_their_order() {
 #[tokio::test]
 async fn a_slow_merge_at_write_leaves_the_writer_free_and_runs_once() {
     let mut rig = Rig::start();
-    (1..=2).for_each(|job| rig.submit(Job::Write(put(job, STUCK, Role::WriteMerger))));
+    (1..=2).for_each(|job| rig.submit(Job::Write(Box::new(put(job, STUCK, Role::WriteMerger)))));
     rig.wait_until_stuck().await;
     rig.serve_others_and_release().await;
     assert_eq!(rig.outcome(2).await, Outcome::Written(WriteOutcome::Stored));
@@ -260,7 +260,7 @@ async fn a_replica_stores_late_puts_as_siblings_until_the_record_is_full_and_mer
     rig.submit(view(100, STUCK, IN_A_DAY));
     rig.wait_until_stuck().await;
     for job in 1..=9 {
-        rig.submit(Job::Write(put(job, STUCK, Role::WriteMerger)));
+        rig.submit(Job::Write(Box::new(put(job, STUCK, Role::WriteMerger))));
         let expected = if job <= 8 { WriteOutcome::Stored } else { WriteOutcome::Refused(Refused::Busy) };
         assert_eq!(rig.outcome(job).await, Outcome::Written(expected), "put {job}");
     }

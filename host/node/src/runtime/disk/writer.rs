@@ -163,8 +163,14 @@ impl Writer {
                 Job::Write(job) => {
                     let deadline = job.apply.as_ref().and_then(|apply| apply.until);
                     let start_by = deadline.map(|deadline| start_by(now, parts.clock.instant(deadline)));
-                    let write =
-                        QueuedWrite { job, arrival: self.arrived, own_bytes, stored_bytes, queued_at: now, start_by };
+                    let write = QueuedWrite {
+                        job: *job,
+                        arrival: self.arrived,
+                        own_bytes,
+                        stored_bytes,
+                        queued_at: now,
+                        start_by,
+                    };
                     writes.extend(self.scheduler.submit(now, write));
                 }
                 Job::Hint(job) => hints.push(job),
@@ -208,7 +214,7 @@ fn refuse_as_busy(job: WriteJob) -> Done {
         Some(_) => WriteOutcome::NotApplied(TypeError::NoSpace("too many writes of this keyspace wait".into())),
         None => WriteOutcome::Refused(Refused::Busy),
     };
-    Job::Write(job).done(Outcome::Written(outcome))
+    job.done(outcome)
 }
 
 /// Runs queued maintenance jobs for one time slice, so that a long queue can't stall writes. Returns false if the
@@ -235,7 +241,7 @@ fn value_bytes(job: &Job) -> usize {
     match job {
         // The size of a CRDT after this operation is not known yet. Estimate it from the versions that the coordinator
         // read.
-        Job::Write(WriteJob { apply: Some(apply), .. }) => {
+        Job::Write(job) if let Some(apply) = &job.apply => {
             apply.seen.iter().map(Version::value_bytes).sum::<usize>()
                 + apply.action.payload().map_or(0, |payload| payload.len())
         }
@@ -248,7 +254,8 @@ fn value_bytes(job: &Job) -> usize {
 /// Estimates how many stored bytes a write must rewrite, such as the values of the key's siblings. `None` if the
 /// key is not in the metadata cache.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> Option<usize> {
-    let Job::Write(WriteJob { key, policy, .. }) = work else { return Some(0) };
+    let Job::Write(job) = work else { return Some(0) };
+    let WriteJob { key, policy, .. } = &**job;
     if !policy.causal && policy.role == Role::Resolver {
         return Some(0);
     }

@@ -141,7 +141,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let request = forward::decode_request(forwarded.request).map_err(|_| Malformed("a damaged request"))?;
             let remaining_ms = forwarded.remaining_ms;
             let incarnation = Incarnation(forwarded.incarnation);
-            Ok(Message::Forward { tag, request, remaining_ms, incarnation })
+            Ok(Message::Forward { tag, request: Box::new(request), remaining_ms, incarnation })
         }
         Body::Forwarded(forwarded) => {
             let reply = forward::decode_reply(forwarded.reply).map_err(|_| Malformed("a damaged reply"))?;
@@ -404,7 +404,7 @@ mod tests {
             Message::Found { tag, outcome: ReadOutcome::Record(Record::default()) },
             Message::Found { tag, outcome: ReadOutcome::Digest(1) },
             Message::Found { tag, outcome: ReadOutcome::StaleEpoch { current: Epoch(9) } },
-            Message::Forward { tag, request, remaining_ms: 77, incarnation: Incarnation(3) },
+            Message::Forward { tag, request: Box::new(request), remaining_ms: 77, incarnation: Incarnation(3) },
             Message::Forwarded { tag, reply: Err(mks_logic::protocol::error::OpError::NoOwner) },
         ]);
         samples.extend(outcomes().map(|outcome| Message::Written { tag, outcome }));

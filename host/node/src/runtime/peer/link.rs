@@ -67,7 +67,8 @@ pub struct Link {
 
 #[derive(Debug)]
 struct QueuedMessage {
-    message: Message,
+    /// The box saves eight copies on the way to the stream.
+    message: Box<Message>,
     bytes: usize,
     trace: Option<Parent>,
 }
@@ -171,7 +172,7 @@ impl Link {
         if self.task.is_finished() || !self.sender.size.try_add(bytes, self.sender.parts.outbox_bytes_max) {
             return false;
         }
-        self.buffered.push(QueuedMessage { message, bytes, trace });
+        self.buffered.push(QueuedMessage { message: Box::new(message), bytes, trace });
         true
     }
 
@@ -345,7 +346,7 @@ impl Sender {
                 traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
                 self.size.subtract(bytes);
                 frame_bytes += bytes;
-                messages.push(convert::to_wire(message));
+                messages.push(convert::to_wire(*message));
             }
             if messages.is_empty() && (kind == StreamKind::Bulk || idle.poll_tick(cx).is_pending()) {
                 return Poll::Pending;

@@ -171,7 +171,7 @@ impl Invariant for Validators {
             _ if !sim.plan.faults.has(Fault::Validator) => return Ok(()),
             Input::Client { ticket, request } => (Sender::Client(*ticket), request),
             Input::Peer { from, message: Message::Forward { tag, request, .. }, .. } => {
-                (Sender::Peer(*from, *tag), request)
+                (Sender::Peer(*from, *tag), &**request)
             }
             Input::Done(done) => {
                 self.end_job(sim.machine(node), done);

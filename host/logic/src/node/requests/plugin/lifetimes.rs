@@ -62,7 +62,7 @@ impl Node {
         let Some(Op { waiter, deadline, kind: OpKind::Plugin(op), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
-        let PluginOp { mut request, key, .. } = op;
+        let PluginOp { mut request, key, .. } = *op;
         request.expires_ms = kept_ms.or(request.expires_ms);
         let started = match update {
             Update::Put(value) => self.start_put(step, (waiter, deadline), &request, &key, Some(value)),

@@ -184,7 +184,7 @@ fn a_node_is_not_drained_of_an_epoch_while_it_keeps_a_hint_of_it() {
     let id = crate::protocol::job::HintId { owner: NodeId(9), partition, epoch, written, dot };
     let kept = crate::protocol::job::Hint { id, key: key("k"), version, superseded: Context::default(), counted: true };
     let work = |work| [crate::protocol::job::HintJob { job: JobId(1), work }];
-    hint::work(cluster.disk(1), &work(HintWork::Keep(kept, Durability::Sync)));
+    hint::work(cluster.disk(1), &work(HintWork::Keep(kept.into(), Durability::Sync)));
     epochs(&mut cluster, 3);
     assert!(cluster.state.closed().epoch < epoch);
     assert_eq!(cluster.state.undrained().collect::<Vec<_>>(), [NodeId(1)]);
