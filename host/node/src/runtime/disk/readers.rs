@@ -2,9 +2,12 @@
 
 use super::extra_readers::{ExtraReaders, ReadTime};
 use super::parts::{DiskParts, total_if_doubled};
-use mks_logic::protocol::job::{Done, Job};
+use mks_logic::model::version::Version;
+use mks_logic::protocol::job::{Done, Job, Outcome};
+use mks_logic::protocol::message::ReadOutcome;
 use mks_os::priority;
 use parking_lot::Mutex;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
@@ -14,6 +17,8 @@ use std::time::Instant;
 pub(super) const DISPATCH_READS_MAX: usize = 16;
 /// The most single-key reads whose results a reader thread sends to the event loop together.
 const GROUP_READS_MAX: usize = 64;
+/// Results are sent earlier once their values have this size, so that the event loop can count them against its limit.
+const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// The number of records that the store failed to read since the start of the process.
 static FAILED_READS: AtomicU64 = AtomicU64::new(0);
@@ -33,7 +38,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
         {
             return;
         }
-        let mut done = Vec::with_capacity(group.len());
+        let (mut done, mut bytes) = (Vec::with_capacity(group.len()), 0);
         for job in group {
             if time.is_slow() {
                 let shared = Arc::clone(&shared);
@@ -41,7 +46,13 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
                     shared.0.stop_at_panic(|parts| _ = report(parts, vec![read(parts, &shared.1, job)]));
                 });
             } else {
-                done.push(read(parts, time, job));
+                bytes += value_bytes(done.push_mut(read(parts, time, job)));
+                if bytes >= GROUP_BYTES_MAX {
+                    bytes = 0;
+                    if !report(parts, take(&mut done)) {
+                        return;
+                    }
+                }
             }
         }
         if !done.is_empty() && !report(parts, done) {
@@ -55,6 +66,11 @@ fn read(parts: &DiskParts, time: &ReadTime, job: Job) -> Done {
     let done = job.run(parts.ports());
     time.observe(began.elapsed());
     done
+}
+
+fn value_bytes(done: &Done) -> usize {
+    let Outcome::Found(ReadOutcome::Record(record)) = &done.outcome else { return 0 };
+    record.versions().iter().map(Version::value_bytes).sum()
 }
 
 /// Returns false if the calling thread must stop.
