@@ -40,7 +40,7 @@ struct Attempt {
     owners: Vec<NodeId>,
     is_moving: bool,
     holders: BTreeSet<NodeId>,
-    /// The regions of the owners that got the attempt as a client's write.
+    /// The regions of the owners that got the attempt as a client's write, before its timestamp was final.
     regions: BTreeSet<RegionId>,
 }
 
@@ -96,7 +96,9 @@ impl Order {
             }
         }
         sim.count_checks(1);
-        attempt.regions.insert(sim.plan.region_of(to));
+        if !is_majority(sim, attempt) {
+            attempt.regions.insert(sim.plan.region_of(to));
+        }
         self.sent.insert((node, ack_id), (write, attempt.number));
         self.running.entry(node).or_default().insert(write);
         Ok(())
@@ -127,10 +129,8 @@ impl Order {
 }
 
 fn is_majority(sim: &SimState, attempt: &Attempt) -> bool {
-    attempt.regions.iter().any(|region| {
-        let there = || attempt.owners.iter().filter(|owner| sim.plan.region_of(**owner) == *region);
-        2 * there().filter(|owner| attempt.holders.contains(owner)).count() > there().count()
-    })
+    let there = || attempt.owners.iter().filter(|owner| attempt.regions.contains(&sim.plan.region_of(**owner)));
+    2 * there().filter(|owner| attempt.holders.contains(owner)).count() > there().count()
 }
 
 fn applies(sim: &SimState) -> bool {
@@ -149,6 +149,10 @@ impl Invariant for Order {
                     if sim.machine(node).state.has_living(*from) =>
                 {
                     self.record_ack(node, AckId::Peer(*tag), *from);
+                }
+                // The coordinator then waits for the new epoch, and counts no further answer to this attempt.
+                Input::Peer { message: Message::Written { tag, outcome: WriteOutcome::StaleEpoch { .. } }, .. } => {
+                    self.sent.remove(&(node, AckId::Peer(*tag)));
                 }
                 Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Stored), .. }) => {
                     self.record_ack(node, AckId::Disk(*job), node)
