@@ -197,7 +197,7 @@ pub enum OpError {
     Inspector { error: InspectError },
     /// A read has found versions of `key` of which one may have removed the others, and only the resolver can tell.
     #[error(
-        "the keyspace's resolver must decide whether the key {key} has a value, but it {}. Nothing was changed; {}",
+        "the keyspace's resolver must decide which value the key {key} has, if any, but it {}. Nothing was changed; {}",
         if *.is_quarantined { "is in quarantine" } else { "has failed" },
         if *.is_quarantined { "release it with `mks plugin alter NAME --release`, or alter the keyspace to another version" }
         else { "try again, and see `mks plugin logs NAME` if it lasts" }

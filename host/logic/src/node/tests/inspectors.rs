@@ -193,6 +193,19 @@ fn a_filter_sees_the_latest_value_whichever_owner_is_stale() {
 }
 
 #[test]
+fn a_filter_shows_no_replaced_value_alone_while_the_resolver_gives_no_verdict() {
+    let mut cluster = cluster_with(&Limits::default());
+    write(&cluster, &[1], &note(LWW, "order"), (1, Some("state open")));
+    write(&cluster, &[2, 3], &note(LWW, "order"), (2, Some("state paid")));
+    cluster.state.keyspaces.get_mut(&LWW).unwrap().quarantined = true;
+    cluster.publish_state();
+    let list = |argument| filtered(Operation::List(all(LWW)), argument);
+    assert!(matches!(cluster.run(1, list("state open")), Err(OpError::NoVerdict { is_quarantined: true, .. })));
+    assert_eq!(found(&mut cluster, 1, list("state"))[0].versions.len(), 2);
+    assert_eq!(found(&mut cluster, 1, list("other")), []);
+}
+
+#[test]
 fn a_key_that_the_filter_has_changed_has_no_context() {
     let mut cluster = cluster_with(&Limits::default());
     for (sort_key, values) in [("a", ["ok1", "ok2"]), ("b", ["ok1", "bad"]), ("c", ["ok,1", "ok2"]), ("d", ["x", "y"])]

@@ -71,7 +71,7 @@ fn erases(policy: Policy, versions: &[Version]) -> bool {
 pub struct Reading {
     pub record: Record,
     policy: Policy,
-    lacks_verdict: bool,
+    pub(crate) lacks_verdict: bool,
 }
 
 impl Reading {
@@ -202,7 +202,7 @@ pub fn visible(
     Ok(versions)
 }
 
-fn no_verdict(policy: Policy, key: &Key) -> OpError {
+pub(crate) fn no_verdict(policy: Policy, key: &Key) -> OpError {
     let shown = |part: &[u8]| part[..part.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string();
     let parts = [&key.partition_key, &key.sort_key].into_iter().filter(|part| !part.is_empty());
     let parts: Vec<String> = parts.map(|part| alloc::format!("\"{}\"", shown(part))).collect();

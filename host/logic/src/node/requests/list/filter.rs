@@ -43,14 +43,17 @@ impl Node {
     pub(super) fn on_filtered(&mut self, step: &mut Step<'_>, tag: Tag, findings: Result<Vec<Finding>, InspectError>) {
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let Some((found, stop)) = op.resume() else { return };
-        match findings.and_then(|findings| op.filtered(found, findings)) {
-            Ok(kept) => self.extend_page(step, tag, kept, stop),
+        let kept = match findings {
+            Ok(findings) => op.filtered(found, findings),
             Err(InspectError::NoSpace(why)) => {
                 let Some(filter) = op.filter() else { return impossible() };
-                let error = self.view.state.inspector_not_ready("filter", filter.plugin, &why);
-                self.finish(step, tag, Err(OpError::Inspector { error }));
+                Err(OpError::Inspector { error: self.view.state.inspector_not_ready("filter", filter.plugin, &why) })
             }
-            Err(error) => self.finish(step, tag, Err(OpError::Inspector { error })),
+            Err(error) => Err(OpError::Inspector { error }),
+        };
+        match kept {
+            Ok(kept) => self.extend_page(step, tag, kept, stop),
+            Err(error) => self.finish(step, tag, Err(error)),
         }
     }
 }
