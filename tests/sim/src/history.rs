@@ -37,9 +37,6 @@ pub struct Event {
     pub observed: Observed,
     /// The home region of the request, or [`ALL_REGIONS`]. [`RegionId::NONE`] if it is not known.
     pub home: RegionId,
-    /// Whether this is a retried write whose first attempt a power cut may have erased, together with its receipts.
-    /// The retry is then a new version, which a context from the first attempt does not supersede.
-    pub may_repeat: bool,
 }
 
 impl Event {
@@ -138,7 +135,7 @@ impl History {
         if let Action::Write(Some(value)) = action {
             self.attempted.insert((key, value));
         }
-        self.events.push(Event { key, action, began, ended: None, observed, home, may_repeat: false });
+        self.events.push(Event { key, action, began, ended: None, observed, home });
         self.events.len() - 1
     }
 }

@@ -101,6 +101,8 @@ pub struct NodeOptions {
     pub seed: u64,
     /// Loaded by [`crate::replica::scrub::load`].
     pub scrub: StoredScrub,
+    /// For how long the machine has been running. Earlier writes that were not synced may be lost.
+    pub machine_age_ms: u64,
 }
 
 /// The client, peer or enclosing request that gets an operation's reply.
@@ -239,7 +241,7 @@ impl Node {
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
         let attempts = Attempts::new(options.limits.request_ids_max);
-        let claims = Claims::new(options.limits.request_ids_max);
+        let claims = Claims::new(options.limits.request_ids_max, options.machine_age_ms);
         let view = NodeView {
             step_us: 0,
             me: options.me,

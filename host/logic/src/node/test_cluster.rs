@@ -68,6 +68,7 @@ impl TestCluster {
                 gossip,
                 seed: id,
                 scrub: StoredScrub::default(),
+                machine_age_ms: u64::MAX,
             });
             cluster.nodes.insert(NodeId(id), (node, Disk::default()));
         }
@@ -86,8 +87,15 @@ impl TestCluster {
         self.state.members.insert(NodeId(id), member);
         self.state.requested_changes += 1;
         let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let node =
-            Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub: StoredScrub::default() });
+        let node = Node::new(NodeOptions {
+            me: NodeId(id),
+            boot_id,
+            limits,
+            gossip,
+            seed: id,
+            scrub: StoredScrub::default(),
+            machine_age_ms: u64::MAX,
+        });
         self.nodes.insert(NodeId(id), (node, Disk::default()));
         self.publish_state();
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
@@ -100,7 +108,15 @@ impl TestCluster {
     pub(super) fn restart(&mut self, id: u64, limits: &Limits) {
         let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
         let scrub = crate::replica::scrub::load(self.disk(id)).expect("the disk reads");
-        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub });
+        let node = Node::new(NodeOptions {
+            me: NodeId(id),
+            boot_id,
+            limits,
+            gossip,
+            seed: id,
+            scrub,
+            machine_age_ms: u64::MAX,
+        });
         self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {

@@ -221,10 +221,12 @@ pub enum WriteOutcome {
     /// includes it, and the whole record. For a put or a delete, the record has only that version: without its value if
     /// it is superseded, and not at all if the owner no longer has a trace of it.
     DedupAnswer(Option<(Dot, Record)>),
-    /// Another answer to [`Message::Dedup`]: the owner has no receipt, but has lost its receipts in a rebuild.
+    /// Another answer to [`Message::Dedup`]: the owner has no receipt, but may have lost one.
     DedupUnknown {
         /// It has all receipts of the last this many milliseconds.
         known_ms: u64,
+        /// It also has the older receipts that were synced: its machine has restarted, but it was not rebuilt.
+        has_synced: bool,
     },
     /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the
     /// coordinator, so this result never crosses the network.

@@ -1,6 +1,6 @@
 //! Decides which failed writes clients send again, and to which node.
 
-use super::{Clients, PendingRequest, is_durable, sent};
+use super::{Clients, PendingRequest, sent};
 use crate::excuse::Excuse;
 use crate::mocks::machine::Machine;
 use crate::plan::{MS, Plan, START_MS};
@@ -94,7 +94,6 @@ impl Clients {
         for at in &again.events {
             let event = &mut sim.history.events[*at];
             event.home = if event.home == home { home } else { RegionId::NONE };
-            event.may_repeat = !is_durable(&again.request, &sim.plan);
         }
         Some(again)
     }

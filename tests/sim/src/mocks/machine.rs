@@ -38,6 +38,8 @@ pub struct Machine {
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
     pub scrub: StoredScrub,
+    /// The time of the last power cut.
+    pub lost_power_us: Option<u64>,
     pub dots: DotAllocator,
     /// The node's mock plugins: conflict resolvers, CRDTs and inspectors.
     pub plugins: MockPlugins,
@@ -102,6 +104,7 @@ impl Machine {
             damage: Damage::default(),
             digests: SharedDigests::default(),
             scrub: StoredScrub::default(),
+            lost_power_us: None,
             dots: DotAllocator::default(),
             plugins: MockPlugins::Healthy,
             state,

@@ -26,10 +26,7 @@ impl SimState {
             let Some(value) = call.writes.filter(|_| !is_void && (seen.is_none() || shows_failed)) else { continue };
             let (action, ended) = (Action::Write(value), call.ended.filter(|_| seen.is_none()));
             let observed = Observed::new();
-            add(
-                Event { key: *key, action, began: call.began, ended, observed, home: ALL_REGIONS, may_repeat: false },
-                *expires_ms,
-            );
+            add(Event { key: *key, action, began: call.began, ended, observed, home: ALL_REGIONS }, *expires_ms);
         }
         (events, expiries)
     }

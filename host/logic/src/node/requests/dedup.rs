@@ -21,7 +21,8 @@
 //!
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
-//! replica that does not answer. So does a member that has lost its receipts in a rebuild.
+//! replica that does not answer. So does a member that has lost its receipts in a rebuild, and for a write without
+//! an fsync one whose machine has restarted.
 //!
 //! In a regional keyspace, the check asks the replicas of all regions. If the client names one region in all attempts,
 //! only the owners there can have applied one. The check then asks only that region, so it also works during a cut.
@@ -42,6 +43,7 @@ use crate::model::trail::RETRY_WINDOW_MS;
 use crate::node::shared::jobs::JobFor;
 use crate::node::shared::view::NodeView;
 use crate::node::{Client, Node, Op, OpKind, Step};
+use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 use crate::protocol::message::{Message, Tag, WriteOutcome};
@@ -195,7 +197,8 @@ impl Node {
         let is_overwritten = |dot: &Dot| op.request.context.as_ref().is_some_and(|context| context.covers(*dot));
         let is_gone = match outcome {
             WriteOutcome::DedupAnswer(None) => false,
-            WriteOutcome::DedupUnknown { known_ms } if self.is_younger(step, &op.request, *known_ms) => false,
+            WriteOutcome::DedupUnknown { has_synced: true, .. } if !self.may_follow_unsynced_attempt(op) => false,
+            WriteOutcome::DedupUnknown { known_ms, .. } if self.is_younger(step, &op.request, *known_ms) => false,
             WriteOutcome::DedupAnswer(Some((dot, _))) if is_overwritten(dot) => false,
             WriteOutcome::DedupAnswer(Some((_, record)))
                 if record.is_empty() && matches!(op.write, Retried::Put(_)) =>
@@ -219,6 +222,11 @@ impl Node {
         };
         self.count_without_version(step, tag, replica, is_gone);
         true
+    }
+
+    fn may_follow_unsynced_attempt(&self, op: &DedupOp) -> bool {
+        let default = self.view.keyspace(op.key.keyspace).ok().map(|keyspace| keyspace.durability);
+        op.request.retried && op.request.durability.or(default) == Some(Durability::Os)
     }
 
     /// Counts a replica that has no version of an earlier attempt.

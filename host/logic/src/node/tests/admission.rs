@@ -206,6 +206,7 @@ fn an_answer_to_the_previous_process_is_ignored() {
         gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
         scrub: StoredScrub::default(),
+        machine_age_ms: u64::MAX,
     });
     after.set_state(&state);
     for peer in [N2, N3] {

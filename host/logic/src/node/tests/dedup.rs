@@ -10,7 +10,7 @@ use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::node::test_cluster::TestCluster;
-use crate::port::TypeError;
+use crate::port::{Durability, TypeError};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input};
@@ -92,6 +92,19 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     assert_eq!(asked(&again).0, [N3]);
     let out = solo.written(N3, tag, none());
     assert_eq!(applied(&mut solo, &out, &Record::default()), Some(ApplyAction::Operate("a".into())));
+}
+
+#[test]
+fn only_a_retry_without_an_fsync_waits_for_an_owner_whose_machine_has_restarted() {
+    let goes_on = |durability| {
+        let mut solo = solo();
+        let out = solo.submit(Request { durability: Some(durability), ..add(true) });
+        let (_, tag, _) = asked(&out);
+        solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+        solo.written(N2, tag, none());
+        !solo.written(N3, tag, WriteOutcome::DedupUnknown { known_ms: 1_000, has_synced: true }).is_empty()
+    };
+    assert_eq!([Durability::Sync, Durability::Os].map(goes_on), [true, false]);
 }
 
 #[test]

@@ -34,8 +34,15 @@ impl Solo {
     /// Creates a node that has no cluster state yet. Both its node id and its boot id are `me`.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
         let (boot_id, gossip) = (u128::from(me), GossipSettings::default());
-        let node =
-            Node::new(NodeOptions { me: NodeId(me), boot_id, limits, gossip, seed: 1, scrub: StoredScrub::default() });
+        let node = Node::new(NodeOptions {
+            me: NodeId(me),
+            boot_id,
+            limits,
+            gossip,
+            seed: 1,
+            scrub: StoredScrub::default(),
+            machine_age_ms: u64::MAX,
+        });
         Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }
     }
 

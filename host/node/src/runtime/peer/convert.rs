@@ -230,7 +230,8 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
                 record: record.encode(),
             },
         )),
-        WriteOutcome::DedupUnknown { known_ms } => written::Outcome::ReceiptsKnownMs(known_ms),
+        WriteOutcome::DedupUnknown { known_ms, has_synced: false } => written::Outcome::ReceiptsKnownMs(known_ms),
+        WriteOutcome::DedupUnknown { known_ms, has_synced: true } => written::Outcome::MachineAgeMs(known_ms),
         WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
         WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
         WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
@@ -246,7 +247,8 @@ fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> 
             WriteOutcome::StoredAfter(KnownDelete { erases: written.cutoff != 0, at })
         }
         written::Outcome::Stored(_) => WriteOutcome::Stored,
-        written::Outcome::ReceiptsKnownMs(known_ms) => WriteOutcome::DedupUnknown { known_ms },
+        written::Outcome::ReceiptsKnownMs(known_ms) => WriteOutcome::DedupUnknown { known_ms, has_synced: false },
+        written::Outcome::MachineAgeMs(known_ms) => WriteOutcome::DedupUnknown { known_ms, has_synced: true },
         written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
         written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
         written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
@@ -418,7 +420,8 @@ mod tests {
             WriteOutcome::StoredAfter(KnownDelete { erases: true, at: Hlc(7) }),
             WriteOutcome::StoredAfter(KnownDelete { erases: false, at: Hlc(7) }),
             WriteOutcome::Overruled,
-            WriteOutcome::DedupUnknown { known_ms: 9 },
+            WriteOutcome::DedupUnknown { known_ms: 9, has_synced: false },
+            WriteOutcome::DedupUnknown { known_ms: 9, has_synced: true },
             WriteOutcome::StaleTimestamp { latest: Hlc(9) },
             WriteOutcome::StaleEpoch { current: Epoch(9) },
         ];

@@ -161,7 +161,6 @@ mod tests {
             began,
             ended: ended.into(),
             observed: observed.iter().copied().collect::<Observed>(),
-            may_repeat: false,
         }
     }
 

@@ -160,15 +160,7 @@ mod tests {
     use crate::history::{ALL_REGIONS, Observed};
 
     fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event {
-            home: ALL_REGIONS,
-            key: 0,
-            action,
-            began,
-            ended: ended.into(),
-            observed: Observed::new(),
-            may_repeat: false,
-        }
+        Event { home: ALL_REGIONS, key: 0, action, began, ended: ended.into(), observed: Observed::new() }
     }
 
     fn is_sound(rule: Rule, writes: &[Event], expiries: &Expiries, shown: &[u64], began: TimeUs) -> bool {

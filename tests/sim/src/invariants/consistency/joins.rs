@@ -111,7 +111,6 @@ mod tests {
             began,
             ended: ended.into(),
             observed: BTreeSet::new(),
-            may_repeat: false,
         }
     }
 

@@ -40,8 +40,6 @@ struct ValueLifetime {
     acked: Option<TimeUs>,
     /// The time of the first acknowledgement of a write that superseded the value.
     gone: Option<TimeUs>,
-    /// As [`Event::may_repeat`].
-    may_repeat: bool,
 }
 
 fn earlier(known: &mut Option<TimeUs>, at: TimeUs) {
@@ -52,8 +50,8 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
     let mut values = BTreeMap::new();
     for event in events.clone() {
         if let Action::Write(Some(value)) = event.action {
-            let Event { began, ended, may_repeat, .. } = *event;
-            values.insert(value, ValueLifetime { began, acked: ended, gone: None, may_repeat });
+            let Event { began, ended, .. } = *event;
+            values.insert(value, ValueLifetime { began, acked: ended, gone: None });
         }
     }
     for event in events.filter(|event| matches!(event.action, Action::Write(_))) {
@@ -130,7 +128,7 @@ fn violation_in_read(
     for value in &distinct {
         match values.get(value) {
             Some(known) if known.began >= ended => return Some(format!("{value} is not written yet")),
-            Some(ValueLifetime { gone: Some(gone), may_repeat: false, .. }) if *gone < began => {
+            Some(ValueLifetime { gone: Some(gone), .. }) if *gone < began => {
                 return Some(format!("{value} came back"));
             }
             Some(_) => {}
@@ -160,21 +158,12 @@ mod tests {
             began,
             ended: ended.into(),
             observed: observed.iter().copied().collect(),
-            may_repeat: false,
         }
     }
 
     fn is_sound(writes: &[Event], shown: &[u64], began: TimeUs, ended: TimeUs) -> bool {
         let action = Action::Read(shown.iter().map(|value| Some(*value)).collect());
-        let read = Event {
-            home: ALL_REGIONS,
-            key: 0,
-            action,
-            began,
-            ended: Some(ended),
-            observed: BTreeSet::new(),
-            may_repeat: false,
-        };
+        let read = Event { home: ALL_REGIONS, key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
         violations(&[writes, &[read]].concat(), &Expiries::new()).is_empty()
     }
 

@@ -133,15 +133,7 @@ mod tests {
     use crate::history::Observed;
 
     fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event {
-            home: ALL_REGIONS,
-            key: 0,
-            action,
-            began,
-            ended: ended.into(),
-            observed: Observed::new(),
-            may_repeat: false,
-        }
+        Event { home: ALL_REGIONS, key: 0, action, began, ended: ended.into(), observed: Observed::new() }
     }
 
     fn is_sound(writes: &[Event], value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {

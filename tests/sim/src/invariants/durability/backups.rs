@@ -30,6 +30,7 @@ use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
+use mks_logic::port::States;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::pack::{Pack, Packed};
@@ -68,7 +69,6 @@ impl Invariant for Backups {
                 ended: Some(ended),
                 observed: Observed::new(),
                 home: ALL_REGIONS,
-                may_repeat: false,
             });
             let seen = revisions_before(sim, backup).filter(|(key, _)| *key == at).map(|(_, seen)| seen).max();
             if record.last_write().is_some_and(|last| last.value.is_some() && last.revision() < seen) {
@@ -149,8 +149,11 @@ fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> ShownValues {
     let mut values: Vec<Bytes> = living.iter().filter_map(|version| version.value.clone()).collect();
     if plan.is_typed() && !values.is_empty() {
         let plugin = if plan.workload == Workload::Additions { SET_PLUGIN } else { COUNTER_PLUGIN };
+        let States { whole, straddling } = States::of(&lineage::living_states(versions, wall_ms));
+        let trimmed = straddling.iter().map(|(state, cutoff)| types::drop_before(state, *cutoff));
+        let states: Result<Vec<Bytes>, _> = whole.into_iter().map(Ok).chain(trimmed).collect();
         // No client writes zero, so a malformed state is reported.
-        values = vec![types::view(plugin, &values).unwrap_or(Bytes::from_static(&[0; 8]))];
+        values = vec![states.and_then(|states| types::view(plugin, &states)).unwrap_or(Bytes::from_static(&[0; 8]))];
     }
     (!values.is_empty()).then(|| values.iter().flat_map(|value| numbers(value)).collect())
 }

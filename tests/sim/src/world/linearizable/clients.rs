@@ -289,15 +289,7 @@ impl World {
             };
             let (action, began, ended) = (Action::Read(shown), pending.began_us, Some(*now_us));
             let observed = Observed::new();
-            history.range_reads.push(history::Event {
-                key: at,
-                action,
-                began,
-                ended,
-                observed,
-                home: ALL_REGIONS,
-                may_repeat: false,
-            });
+            history.range_reads.push(history::Event { key: at, action, began, ended, observed, home: ALL_REGIONS });
         }
     }
 

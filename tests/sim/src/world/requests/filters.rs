@@ -95,15 +95,7 @@ impl World {
                 None => vec![None],
             };
             let ended = Some(self.sim.now_us);
-            let read = Event {
-                key: at,
-                action: Action::Read(shown),
-                began,
-                ended,
-                observed: Observed::new(),
-                home,
-                may_repeat: false,
-            };
+            let read = Event { key: at, action: Action::Read(shown), began, ended, observed: Observed::new(), home };
             self.sim.history.filtered_reads.push(read);
         }
         let is_replaced = |(_, numbers): &(_, Vec<u64>)| numbers.iter().any(|number| number & REPLACED != 0);

@@ -2,7 +2,7 @@
 
 use crate::cluster::{PUT_RECEIPTS_LEVEL, RingDigest, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
-use crate::model::id::NodeId;
+use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::{Hlc, MonoUs};
 use crate::node::{Node, Step};
 use crate::protocol::message::WriteOutcome;
@@ -42,6 +42,8 @@ pub(crate) struct Claims {
     linked: MonoUs,
     /// Set if this node may have lost receipts that retries still need: when this process began to store them.
     receipts_since: Option<MonoUs>,
+    /// When this process has started, and for how many milliseconds its machine had been running then.
+    machine_age: (MonoUs, u64),
     /// When this process has seen the cluster reach [`PUT_RECEIPTS_LEVEL`].
     upgraded_us: Option<MonoUs>,
 }
@@ -49,7 +51,7 @@ pub(crate) struct Claims {
 impl Claims {
     /// Creates an empty table that tracks the latest attempt of up to `max` retried writes. A `max` of zero is
     /// treated as one.
-    pub(crate) fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize, machine_age_ms: u64) -> Self {
         let latest = BTreeMap::new();
         let order = VecDeque::new();
         let absent = BTreeMap::new();
@@ -65,6 +67,7 @@ impl Claims {
             dedup_until: 0,
             linked: 0,
             receipts_since: None,
+            machine_age: (0, machine_age_ms),
             upgraded_us: None,
         }
     }
@@ -112,6 +115,9 @@ impl Node {
         for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.absent.entry(*node).or_insert(now.mono_us);
         }
+        if starts {
+            self.claims.machine_age.0 = now.mono_us;
+        }
         if starts && let Some(rebuild) = self.view.state.rebuilds.latest.get(&self.view.me) {
             let is_recent = !rebuild.waits.is_empty() || now_ms.abs_diff(rebuild.receipts_lost_ms) <= 2 * KEPT_MS;
             self.claims.receipts_since = (rebuild.receipts_lost_ms != 0 && is_recent).then_some(now.mono_us);
@@ -156,11 +162,21 @@ impl Node {
         resumes || step.now.mono_us < dedup_until || begun < linked
     }
 
-    /// Limits the store's answer that it has no receipt to the time since this node has lost its receipts.
+    /// Limits the store's answer that it has no receipt to the time since this node may have lost receipts.
+    ///
+    /// A power cut loses those that were not synced, although a repair may have copied their versions to other owners.
     pub(crate) fn limit_dedup_answer(&self, now: MonoUs, outcome: WriteOutcome) -> WriteOutcome {
-        match (outcome, self.claims.receipts_since.map(|since| (now - since) / 1_000)) {
-            (WriteOutcome::DedupAnswer(None), Some(known_ms @ ..KEPT_MS)) => WriteOutcome::DedupUnknown { known_ms },
-            (outcome, _) => outcome,
+        if !matches!(outcome, WriteOutcome::DedupAnswer(None)) {
+            return outcome;
+        }
+        let Claims { receipts_since, machine_age: (started, age_ms), .. } = self.claims;
+        let may_have_lost_power =
+            self.view.incarnation != Incarnation(1) && self.view.state.level >= PUT_RECEIPTS_LEVEL;
+        let machine_age_ms = may_have_lost_power.then(|| age_ms.saturating_add((now - started) / 1_000));
+        match (receipts_since.map(|since| (now - since) / 1_000), machine_age_ms) {
+            (Some(known_ms @ ..KEPT_MS), _) => WriteOutcome::DedupUnknown { known_ms, has_synced: false },
+            (_, Some(known_ms @ ..KEPT_MS)) => WriteOutcome::DedupUnknown { known_ms, has_synced: true },
+            _ => outcome,
         }
     }
 }
