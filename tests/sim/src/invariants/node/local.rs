@@ -44,6 +44,10 @@ impl Invariant for LocalService {
                 *known = (process, sim.now_us);
             }
         }
+        // A write that runs while a cut ends asks the other region whether its retry was applied there.
+        if matches!(input, Input::Link { peer, up: true } if sim.plan.region_of(*peer) != sim.plan.region_of(node)) {
+            self.began_us.clear();
+        }
         let Input::Client { ticket, request } = input else { return Ok(()) };
         let region = sim.plan.region_of(node);
         let is_local = request.reach == Reach::Named(region) && regions.witness != Some(region);
