@@ -45,6 +45,7 @@ mod languages;
 mod linearizable;
 mod members;
 mod memory;
+mod large_nodes;
 mod old_copies;
 mod repair;
 mod merge_at_read;

@@ -6,7 +6,7 @@ const LIMIT: u64 = 320 << 20;
 
 /// The peak resident memory of a node, without its code. A debug build has about 70 MiB of resident code, and that
 /// amount depends on the state of the page cache.
-fn peak_bytes(node: &Node) -> u64 {
+pub(crate) fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let bytes = |name| {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
