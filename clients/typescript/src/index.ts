@@ -2,6 +2,8 @@
 
 // The package is CommonJS, which `import` loads too. So a program has one copy of each error class.
 
+import "./bundles.js";
+
 export type { Data, Key } from "./arguments.js";
 export { Client, type ClientOptions } from "./client.js";
 export type { AbsentEntry, Applied, Entry, PresentEntry, Version, Written } from "./entries.js";
