@@ -136,3 +136,13 @@ jobs:
         uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
+      - name: No npm package has an advisory
+        if: ${{ !cancelled() }}
+        working-directory: clients/typescript
+        run: npm audit --package-lock-only
+      - name: No Python package has an advisory
+        if: ${{ !cancelled() }}
+        run: |
+          for requirements in clients/python/requirements-dev.txt guest-sdk/python/requirements.txt; do
+            pipx run pip-audit --requirement "$requirements"
+          done
