@@ -35,7 +35,8 @@ pack_typescript_client() {
   mv "$package"/mks-client-*.tgz "$typescript_project/mks-client.tgz"
   # The client's lock file pins the versions in the project too.
   cp "$package/package-lock.json" "$typescript_project"
-  echo '{ "type": "module", "dependencies": { "mks-client": "file:mks-client.tgz", "typescript": "*", "@types/node": "*" } }' \
+  printf '{ "type": "module", "dependencies": { %s"mks-client": "file:mks-client.tgz" } }\n' \
+    "$(printf '"%s": "*", ' typescript @types/{node,express-session} esbuild express{,-session} keyv)" \
     >"$typescript_project/package.json"
   npm_in "$typescript_project" install --ignore-scripts
 }

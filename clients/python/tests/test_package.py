@@ -67,8 +67,9 @@ descriptor_pool.Default().AddSerializedFile(own.SerializeToString())
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_the_package_does_not_need_pytest():
-    subprocess.run([sys.executable, "-c", "import sys, mks_client; assert 'pytest' not in sys.modules"], check=True)
+def test_the_package_needs_neither_pytest_nor_django():
+    program = "import sys, mks_client; assert not {'pytest', 'django'} & sys.modules.keys()"
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_addresses_are_normalized():

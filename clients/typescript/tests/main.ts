@@ -10,6 +10,7 @@ import "./cursors.test.js";
 import "./inspectors.test.js";
 import "./data-types.test.js";
 import "./locks.test.js";
+import "./adapters.test.js";
 import "./package.test.js";
 import "./released.test.js";
 import "./security.test.js";

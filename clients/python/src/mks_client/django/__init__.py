@@ -1,0 +1,1 @@
+"""Backends for Django: `sessions` and `cache`. Only these modules need Django."""

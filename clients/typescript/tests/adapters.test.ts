@@ -1,0 +1,115 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
+import type { AddressInfo } from "node:net";
+import { join } from "node:path";
+import { promisify } from "node:util";
+import express from "express";
+import session from "express-session";
+import { Keyv } from "keyv";
+import { MksStore } from "mks-client/express-session";
+import { KeyvMks } from "mks-client/keyv";
+import { Cluster, eventually, newKeyspace, PROJECT, run, test } from "./cluster.js";
+
+declare module "express-session" {
+  interface SessionData {
+    visits: number;
+  }
+}
+
+/** An application that counts the visits of a session. `/slow` waits for the event `go` before it answers. */
+async function serve(store: MksStore, maxAge?: number) {
+  const app = express();
+  const server = app.listen(0, "127.0.0.1");
+  app.use(session({ store, secret: "of this test", resave: false, saveUninitialized: false, cookie: { maxAge } }));
+  app.get("/logout", (request, response) => request.session.destroy(() => response.end()));
+  app.get("/look", (request, response) => response.end(`${request.session.visits}`));
+  app.get(["/", "/slow"], async (request, response) => {
+    request.session.visits = (request.session.visits ?? 0) + 1;
+    if (request.path === "/slow") await Promise.all([once(server, "go"), server.emit("waiting")]);
+    response.end(`${request.session.visits}`);
+  });
+  await once(server, "listening");
+  let cookie = "";
+  const visit = async (path = "/") => {
+    const response = await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}${path}`, {
+      headers: { cookie, connection: "close" },
+    });
+    cookie = response.headers.get("set-cookie")?.split(";")[0] ?? cookie;
+    return response.text();
+  };
+  return Object.assign(server, { visit });
+}
+
+test("a request that ends after a logout does not bring its session back", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  await using site = await serve(new MksStore({ client }));
+  assert.deepEqual([await site.visit(), await site.visit()], ["1", "2"]);
+  const slow = site.visit("/slow");
+  await once(site, "waiting");
+  await site.visit("/logout");
+  site.emit("go");
+  assert.deepEqual([await slow, await site.visit("/look")], ["3", "undefined"]);
+});
+
+test("a session that a program has read stays deleted, and one that was renewed survives a save", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  const store = new MksStore({ client });
+  const [get, set] = [promisify(store.get.bind(store)), promisify(store.set.bind(store))];
+  // The TTL of this session has been renewed since its cookie was stored.
+  await client.put("id", JSON.stringify({ cookie: { expires: new Date(0) } }), { ttlMs: 3_600_000 });
+  const read = await get("id");
+  assert.ok(read);
+  await set("id", read);
+  assert.ok(await get("id"));
+  await promisify(store.destroy.bind(store))("id");
+  await set("id", read);
+  assert.equal(await get("id"), null);
+
+  using plain = await newKeyspace();
+  const wrong = new MksStore({ client: plain });
+  await assert.rejects(promisify(wrong.set.bind(wrong))("id", read), /linearizable/);
+});
+
+test("each request renews a session, and the store lists and clears the sessions", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  const store = new MksStore({ client });
+  await using site = await serve(store, 3_600_000);
+  const expiry = async () => (await client.scan().toArray())[0].expires?.getTime() ?? Number.NaN;
+  await site.visit();
+  const first = await expiry();
+  assert.ok(first < Date.now() + 7_200_000);
+  await eventually("a read renews it", async () => (await site.visit("/look")) === "1" && (await expiry()) > first);
+  assert.equal((await promisify(store.all.bind(store))())?.[0].visits, 1);
+  assert.equal(await promisify(store.length.bind(store))(), 1);
+  await promisify(store.clear.bind(store))();
+  assert.equal(await site.visit("/look"), "undefined");
+});
+
+test("Keyv keeps values until their TTL, and clears only its own namespace", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  const keyv = (namespace: string) => new Keyv(new KeyvMks({ client }), { namespace, throwOnErrors: true });
+  const [one, other] = [keyv("a"), keyv("a:b")];
+  await Promise.all([one.set("b:k", { bytes: Buffer.from([0xff]) }), one.set("short", 1, 1.5), other.set("k", 2)]);
+  assert.deepEqual(await one.get(["b:k", "absent"]), [{ bytes: Buffer.from([0xff]) }, undefined]);
+  await eventually("the node has let the value expire", async () => (await client.scan().toArray()).length === 2);
+  const listed = [];
+  for await (const [key] of one.store.iterator()) listed.push(key);
+  assert.deepEqual(listed, ["a:b:k"]);
+  await one.clear();
+  assert.deepEqual([await one.has("b:k"), await other.delete("k"), await other.delete("k")], [false, true, false]);
+});
+
+test("the manual's program with both adapters passes tsc --strict, and runs as an ESM bundle", async () => {
+  const manual = readFileSync("../../docs/clients/frameworks.md", "utf8").split("## Express")[1];
+  const cluster = await Cluster.start(1);
+  for (const [, words] of manual.matchAll(/^\$ mks (.*)/gm)) await cluster.mks(...words.split(" "));
+  const code = [...manual.matchAll(/^```ts\n(.*?)^```/gms)].map(([, code]) => code).join("");
+  // The client comes first, because Express can't be part of such a bundle by itself.
+  writeFileSync(join(PROJECT, "shop.mts"), `import "mks-client";\n${code}`);
+  await run("node_modules/.bin/tsc", ["--strict", "--module", "nodenext", "--skipLibCheck", "--noEmit", "shop.mts"]);
+  const flags = ["--bundle", "--platform=node", "--format=esm", "--outfile=shop.mjs"];
+  await run("node_modules/.bin/esbuild", [...flags, "shop.mts"]);
+  const printed = await run(process.execPath, ["shop.mjs"], { MKS_ADDR: cluster.addresses.join() });
+  assert.equal(printed.stdout, [...code.matchAll(/\/\/ prints: (.*)/g)].map(([, line]) => `${line}\n`).join(""));
+});
