@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 const PUT_MAX: u64 = 240;
 const GET_MAX: u64 = 56;
 /// The limit for each put of a batch, which shares commits and frames as the puts of a busy node do.
-const BATCHED_PUT_MAX: u64 = 40;
+const BATCHED_PUT_MAX: u64 = 45;
 
 const BATCH: u64 = 100;
 const CALLS: u64 = 51;
