@@ -67,10 +67,11 @@ async fn what_an_outage_a_join_and_a_backup_cost_on_large_nodes() {
     cluster.wait_ready();
     let address = |cluster: &Cluster, id| cluster.node(id).client_address().to_string();
     let first = address(&cluster, 1);
-    let owes_no_hints = |cluster: &Cluster, id| metric_sum(&cluster.node(id).metrics(), "mks_hints_owed", &[]) == 0.0;
+    let has_delivered_hints =
+        |cluster: &Cluster, id| metric_sum(&cluster.node(id).metrics(), "mks_hints_owed", &[]) == 0.0;
     let begun = Instant::now();
     clients(&cluster, Some(RATE), &[&LOAD[..], &["--fill"]].concat()).await;
-    until(async || (1..=3).all(|id| owes_no_hints(&cluster, id))).await;
+    until(async || (1..=3).all(|id| has_delivered_hints(&cluster, id))).await;
     println!("{} keys of 4 KiB are loaded after {:.0?}", keys(), begun.elapsed());
     let workload = LwwWorkload::start(&[cluster.node(1).client(), cluster.node(2).client()], 1, WATCHED);
     phase(&mut cluster, "healthy", async |_| tokio::time::sleep(OUTAGE).await).await;
@@ -79,7 +80,7 @@ async fn what_an_outage_a_join_and_a_backup_cost_on_large_nodes() {
     phase(&mut cluster, "one node is down", async |_| tokio::time::sleep(OUTAGE).await).await;
     start(&mut cluster, 3);
     phase(&mut cluster, "it catches up", async |cluster| {
-        until(async || cluster.node(3).is_ready() && (1..=2).all(|id| owes_no_hints(cluster, id))).await;
+        until(async || cluster.node(3).is_ready() && (1..=2).all(|id| has_delivered_hints(cluster, id))).await;
         json(&address(cluster, 3), &["repair"]).await;
     })
     .await;
@@ -100,7 +101,7 @@ async fn what_an_outage_a_join_and_a_backup_cost_on_large_nodes() {
     }
 
     workload.stop().await.check().unwrap();
-    until(async || (1..=4).all(|id| owes_no_hints(&cluster, id))).await;
+    until(async || (1..=4).all(|id| has_delivered_hints(&cluster, id))).await;
     for id in 1..=4 {
         let compared = json(&address(&cluster, id), &["repair"]).await;
         println!("node {id}: at most {} MiB of memory; {compared}", peak_bytes(cluster.node(id)) >> 20);

@@ -19,7 +19,7 @@ def _client() -> Client:
 
 
 def _key(session_key: str) -> str:
-    """A hash, so that nobody can log in with a key from a scan, a log or a backup."""
+    """A hash, so that a key from a scan, a log or a backup is no valid cookie."""
     return hashlib.sha256(session_key.encode()).hexdigest()
 
 
