@@ -42,6 +42,11 @@ pub(super) struct TestCluster {
 
 const START_MS: u64 = 1_800_000_000_000;
 
+fn new_node(id: u64, limits: &Limits, scrub: StoredScrub) -> Node {
+    let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+    Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub, machine_age_ms: u64::MAX })
+}
+
 impl TestCluster {
     pub(super) fn new(limits: &Limits) -> Self {
         let state = formed(3, (3, 2, 2));
@@ -60,16 +65,7 @@ impl TestCluster {
             state,
         };
         for id in 1..=3 {
-            let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-            let node = Node::new(NodeOptions {
-                me: NodeId(id),
-                boot_id,
-                limits,
-                gossip,
-                seed: id,
-                scrub: StoredScrub::default(),
-                machine_age_ms: u64::MAX,
-            });
+            let node = new_node(id, limits, StoredScrub::default());
             cluster.nodes.insert(NodeId(id), (node, Disk::default()));
         }
         for id in [1, 2, 3].map(NodeId) {
@@ -86,16 +82,7 @@ impl TestCluster {
         let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the new member");
         self.state.members.insert(NodeId(id), member);
         self.state.requested_changes += 1;
-        let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let node = Node::new(NodeOptions {
-            me: NodeId(id),
-            boot_id,
-            limits,
-            gossip,
-            seed: id,
-            scrub: StoredScrub::default(),
-            machine_age_ms: u64::MAX,
-        });
+        let node = new_node(id, limits, StoredScrub::default());
         self.nodes.insert(NodeId(id), (node, Disk::default()));
         self.publish_state();
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
@@ -106,17 +93,8 @@ impl TestCluster {
 
     /// Restarts a node with the same disk.
     pub(super) fn restart(&mut self, id: u64, limits: &Limits) {
-        let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
         let scrub = crate::replica::scrub::load(self.disk(id)).expect("the disk reads");
-        let node = Node::new(NodeOptions {
-            me: NodeId(id),
-            boot_id,
-            limits,
-            gossip,
-            seed: id,
-            scrub,
-            machine_age_ms: u64::MAX,
-        });
+        let node = new_node(id, limits, scrub);
         self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
