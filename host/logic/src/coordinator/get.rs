@@ -440,7 +440,7 @@ impl ReadOp {
     /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.records().flat_map(Record::versions).map(Version::value_bytes).sum()
+        self.records().map(Record::value_bytes).sum()
     }
 
     /// The error for a read that reaches its deadline.

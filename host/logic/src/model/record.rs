@@ -274,10 +274,9 @@ impl Record {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         self.with_meta(|meta| {
-            let values: usize = self.versions.iter().map(Version::value_bytes).sum();
             // With the exact capacity, `Bytes` takes the buffer without another allocation.
             let length_bytes = meta.len().ilog2() as usize / 7 + 1;
-            let mut out = Vec::with_capacity(1 + length_bytes + meta.len() + 4 + values);
+            let mut out = Vec::with_capacity(1 + length_bytes + meta.len() + 4 + self.value_bytes());
             out.put_u8(self.format());
             put_varint(&mut out, meta.len() as u64);
             out.put_slice(meta);
@@ -287,6 +286,12 @@ impl Record {
             }
             out.into()
         })
+    }
+
+    /// The size of the values of all versions.
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.versions.iter().map(Version::value_bytes).sum()
     }
 
     /// Decodes a stored record without copying its values. Empty bytes decode to the empty record.

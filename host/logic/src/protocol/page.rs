@@ -265,7 +265,7 @@ impl Page {
 /// The size of a record's values and superseded dots, in bytes.
 #[must_use]
 pub fn record_bytes(record: &Record) -> usize {
-    record.superseded().bytes() + record.versions().iter().map(Version::value_bytes).sum::<usize>()
+    record.superseded().bytes() + record.value_bytes()
 }
 
 /// Hashes a record with its key. Owners treat records with equal fingerprints as equal.

@@ -2,7 +2,6 @@
 
 use super::extra_readers::{ExtraReaders, ReadTime};
 use super::parts::{DiskParts, total_if_doubled};
-use mks_logic::model::version::Version;
 use mks_logic::protocol::job::{Done, Job, Outcome};
 use mks_logic::protocol::message::ReadOutcome;
 use mks_os::priority;
@@ -69,8 +68,7 @@ fn read(parts: &DiskParts, time: &ReadTime, job: Job) -> Done {
 }
 
 fn value_bytes(done: &Done) -> usize {
-    let Outcome::Found(ReadOutcome::Record(record)) = &done.outcome else { return 0 };
-    record.versions().iter().map(Version::value_bytes).sum()
+    if let Outcome::Found(ReadOutcome::Record(record)) = &done.outcome { record.value_bytes() } else { 0 }
 }
 
 /// Returns false if the calling thread must stop.
