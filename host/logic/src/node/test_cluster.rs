@@ -4,7 +4,7 @@ use super::{Node, NodeOptions, SyncStats};
 use crate::cluster::gossip::GossipSettings;
 use crate::cluster::{Entry, LEVEL, State};
 use crate::index::digest::{Age, Range};
-use crate::model::id::{Epoch, NodeId, PartitionId};
+use crate::model::id::{Epoch, Key, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clocks, Hlc, Now};
 use crate::model::version::Version;
@@ -136,8 +136,13 @@ impl TestCluster {
 
     /// Writes to one node's disk only, as if the other nodes had been down.
     pub(super) fn write(&mut self, id: u64, name: &str, at: u64) {
-        let version = Version { epoch: self.state.epoch, ..version(id, at, Hlc(at), Some("v")) };
-        let jobs = [WriteJob { fresh: false, ..job(&key(name), version) }];
+        self.write_key(id, &key(name), id, at);
+    }
+
+    /// Stores a write of the node `author` on the disk of the node `id` only.
+    pub(super) fn write_key(&mut self, id: u64, key: &Key, author: u64, at: u64) {
+        let version = Version { epoch: self.state.epoch, ..version(author, at, Hlc(at), Some("v")) };
+        let jobs = [WriteJob { fresh: false, ..job(key, version) }];
         let rules = self.rules.get(&NodeId(id)).copied().unwrap_or(FakeResolver::Work);
         assert_eq!(merge_writes(self.disk(id).ports(&rules), &jobs).0, [WriteOutcome::Stored]);
     }

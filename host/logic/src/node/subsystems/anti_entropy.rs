@@ -5,6 +5,7 @@
 
 mod window;
 mod slots;
+mod turns;
 mod demands;
 mod disputes;
 mod missing;
@@ -41,6 +42,7 @@ use demands::Demands;
 use disputes::Disputes;
 use missing::MissedWrites;
 use serve::ServedRequest;
+use turns::ServedPartitions;
 use window::Window;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -152,6 +154,7 @@ pub(crate) struct AntiEntropy {
     disputes: Disputes,
     running: BTreeMap<Tag, Comparison>,
     served: BTreeMap<Tag, ServedRequest>,
+    served_partitions: ServedPartitions,
     budget: Budget,
     window: Window,
     /// Where comparisons were interrupted within a large bucket.

@@ -36,10 +36,10 @@ impl Demands {
     }
 
     /// Lists the queued anti-entropy comparisons for which `ready` returns true. Each item is a comparison's index in
-    /// the queue and its earliest start time.
-    pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
+    /// the queue, its partition and its earliest start time.
+    pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, PartitionId, MonoUs)> {
         let all = self.0.iter().enumerate().filter(move |(_, demand)| ready(&demand.pair));
-        all.map(|(index, demand)| (index, demand.not_before))
+        all.map(|(index, demand)| (index, demand.pair.0, demand.not_before))
     }
 
     /// Removes the queue entry at index `at`. Returns the (partition, other owner) pair to compare, and the number of
@@ -60,12 +60,12 @@ impl Demands {
 }
 
 impl AntiEntropy {
-    /// Whether a queued comparison may start. It waits for the partition's pending tombstone purge, and for a running
-    /// comparison of the same pair.
+    /// Whether a queued comparison may start. It waits for the partition's pending tombstone purge, and for its
+    /// turn.
     ///
     /// With an unreachable peer it starts at once, so that it fails instead of staying queued.
     pub(super) fn is_ready(&self, view: &NodeView, gc: &TombstoneGc, pair: &Pair) -> bool {
-        !view.is_linked(pair.1) || !self.is_running(*pair) && gc.comparable_epoch(view, pair.0).is_some()
+        !view.is_linked(pair.1) || !self.waits_for_turn(view, *pair) && gc.comparable_epoch(view, pair.0).is_some()
     }
 
     /// Queues an operator's repair of one partition, or of all partitions if `None`, with each other owner.
@@ -77,8 +77,8 @@ impl AntiEntropy {
     ) {
         let known: BTreeSet<Pair> = self.demands.0.iter().map(|demand| demand.pair).collect();
         let wanted = |pair: &&Pair| partition.is_none_or(|partition| pair.0 == partition) && !known.contains(pair);
-        let pairs = self.pairs.keys().filter(wanted);
-        self.demands.0.extend(pairs.map(|pair| Demand { pair: *pair, retries: RETRIES_MAX, not_before: 0 }));
+        let (pairs, not_before) = (self.pairs.keys().filter(wanted), cx.now.mono_us);
+        self.demands.0.extend(pairs.map(|pair| Demand { pair: *pair, retries: RETRIES_MAX, not_before }));
         self.tick(cx, neighbors);
     }
 }

@@ -72,11 +72,14 @@ impl AntiEntropy {
 
     /// Returns the next comparison that repairs missed writes: its due time, its partition and the other owner. Skips
     /// owners that are not available.
-    pub(super) fn next_missed_write(&self, is_available: impl Fn(NodeId) -> bool) -> Option<(MonoUs, Pair)> {
-        let running = |pair: Pair| self.running.values().any(|running| running.pair == pair);
+    pub(super) fn next_missed_write(
+        &self,
+        view: &NodeView,
+        is_available: impl Fn(NodeId) -> bool,
+    ) -> Option<(MonoUs, Pair)> {
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
             let mut waits = due.iter().filter(|(at, _)| *at != IN_PROGRESS);
-            let next = waits.find(|(_, partition)| !running((*partition, *owner)));
+            let next = waits.find(|(_, partition)| !self.waits_for_turn(view, (*partition, *owner)));
             next.map(|(at, partition)| (*at, (*partition, *owner)))
         };
         self.missing.due.iter().filter(|(owner, _)| is_available(**owner)).filter_map(of).min()

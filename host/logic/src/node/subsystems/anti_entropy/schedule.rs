@@ -52,14 +52,17 @@ impl AntiEntropy {
         if !slots.admits_any() {
             return None;
         }
-        let missing = self.next_missed_write(|owner| view.is_linked(owner) && slots.admits(owner));
+        let missing = self.next_missed_write(view, |owner| view.is_linked(owner) && slots.admits(owner));
         let missing = missing.map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
         let periodic = self.due.iter().find(|(_, pair)| slots.admits(pair.1)).map(|(at, pair)| {
             let task = Task::ComparePeriodic { due: *at, pair: *pair };
             Due { at: *at, task }
         });
         let demands = self.demands.ready(move |pair| slots.admits(pair.1) && self.is_ready(view, gc, pair));
-        let demanded = demands.map(|(index, at)| Due { at, task: Task::CompareDemanded(index) });
+        let demanded = demands.map(|(index, partition, at)| Due {
+            at: self.served_partitions.turn(partition, at),
+            task: Task::CompareDemanded(index),
+        });
         Some(missing.into_iter().chain(demanded).chain(periodic))
     }
 
@@ -90,7 +93,7 @@ impl AntiEntropy {
             Task::ComparePeriodic { due, pair } => {
                 self.due.remove(&(due, pair));
                 let is_wanted = cx.view.is_linked(pair.1) && is_periodic(cx.view, pair);
-                if is_wanted && self.is_ready(cx.view, neighbors.gc, &pair) {
+                if is_wanted && !self.is_running(pair) && neighbors.gc.comparable_epoch(cx.view, pair.0).is_some() {
                     self.start(cx, neighbors.gc, pair, None);
                 } else {
                     self.reschedule(cx, pair);

@@ -62,6 +62,7 @@ impl AntiEntropy {
         if is_move && neighbors.moves.may_withhold(cx.view, ask.range().partition) {
             return Self::send_synced(cx, neighbors.acceptor, peer, tag, SyncAnswer::Refused(SyncRefused::Busy));
         }
+        self.served_partitions.note(cx.now.mono_us, &ask);
         let served = |root| ServedRequest { peer, tag, root, left: 0, then: None, is_move, refused: 0, answer: None };
         let own = cx.serial.tag();
         let (root, work) = match ask {

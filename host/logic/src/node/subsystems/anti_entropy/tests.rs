@@ -1,6 +1,7 @@
 //! Tests that periodic and on-demand anti-entropy makes owners converge, also when connections break.
 
 mod slow_peers;
+mod turns;
 
 use super::SyncStats;
 use crate::index::digest::{Age, Range};
