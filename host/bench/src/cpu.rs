@@ -1,5 +1,9 @@
-//! Measures CPU time from `/proc`: of the nodes, of the load generator, and of all other processes on the machine.
+//! Measures CPU time: of the nodes, of the load generator, and of all other processes on the machine.
+//!
+//! Only `/proc` has the time of ended children and of the machine, and the owners of ports. Without it, the user names
+//! the processes with `--pids`.
 
+use mks_os::processes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -15,7 +19,7 @@ pub(super) struct Process {
     pub(super) pid: u32,
     /// The listen address by which the process was found. Empty if the process was given by its id.
     pub(super) address: String,
-    /// Whether it may work in child processes, as Redis does to rewrite its log. Finding them reads all of `/proc`.
+    /// Whether it may work in child processes, as Redis does to rewrite its log. Finding them lists all processes.
     pub(super) forks: bool,
 }
 
@@ -36,7 +40,7 @@ impl CpuSample {
         Self {
             servers: servers.iter().map(|server| family_us(server.pid, &children)).collect(),
             has_children: !children.is_empty(),
-            own: read("/proc/self/stat").as_deref().and_then(stat_us).unwrap_or(0),
+            own: process_us(std::process::id()).unwrap_or(0),
             machine: read("/proc/stat").as_deref().and_then(machine_us).unwrap_or(0),
         }
     }
@@ -100,23 +104,18 @@ struct Child {
     parent: u32,
 }
 
-/// The children of the servers that fork. Not every kernel has `/proc/PID/task/PID/children`.
+/// The children of the servers that fork.
 fn children_of(servers: &[Process]) -> Vec<Child> {
     let parents: Vec<u32> = servers.iter().filter(|server| server.forks).map(|server| server.pid).collect();
     if parents.is_empty() {
         return Vec::new();
     }
-    let child = |entry: std::fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let parent = stat(pid)?.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
-        parents.contains(&parent).then_some(Child { pid, parent })
-    };
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(child).collect()
+    let child = |one: processes::Process| Child { pid: one.id.cast_unsigned(), parent: one.parent.cast_unsigned() };
+    processes::all().into_iter().map(child).filter(|child| parents.contains(&child.parent)).collect()
 }
 
 /// The CPU time of a process and of its children, whether they run or have ended.
 fn family_us(pid: u32, children: &[Child]) -> Option<u64> {
-    let process_us = |pid| stat_us(&stat(pid)?);
     let total = || {
         let running = children.iter().filter(|child| child.parent == pid).filter_map(|child| process_us(child.pid));
         Some(process_us(pid)? + running.sum::<u64>())
@@ -125,8 +124,8 @@ fn family_us(pid: u32, children: &[Child]) -> Option<u64> {
     total().max(total())
 }
 
-fn stat(pid: u32) -> Option<String> {
-    read(format!("/proc/{pid}/stat"))
+fn process_us(pid: u32) -> Option<u64> {
+    read(format!("/proc/{pid}/stat")).map_or_else(|| Some(processes::cpu_ms(pid)? * 1_000), |stat| stat_us(&stat))
 }
 
 /// User and system time of a process with all its threads, and of its children that have ended.
@@ -144,13 +143,6 @@ fn machine_us(stat: &str) -> Option<u64> {
     // user nice system idle iowait irq softirq steal; guest time is part of user.
     let [user, nice, system, _idle, _iowait, irq, softirq, steal, ..] = ticks[..] else { return None };
     Some((user + nice + system + irq + softirq + steal) * TICK_US)
-}
-
-/// Resident memory of a process.
-pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
-    let status = read(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)
 }
 
 fn read(path: impl AsRef<Path>) -> Option<String> {
@@ -276,7 +268,6 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let found = listeners(std::slice::from_ref(&address));
         assert_eq!(found, [Process { pid: std::process::id(), address, forks: false }]);
-        assert!(resident_bytes(std::process::id()).unwrap() > 100 << 10);
     }
 
     #[test]

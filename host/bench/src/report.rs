@@ -3,13 +3,14 @@
 pub(super) mod measurement;
 
 use crate::args::{BenchArgs, ClientKind, CoreWorkload, Distribution, OtherStore};
-use crate::cpu::{Process, ServerCpu, resident_bytes};
+use crate::cpu::{Process, ServerCpu};
 use crate::engine::EngineCost;
 use crate::engine_counters::EngineWork;
 use crate::load::op::OpKind;
 use crate::shell::NewTable;
 use hdrhistogram::Histogram;
 use measurement::{Measurement, Window};
+use mks_os::processes::resident_bytes;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

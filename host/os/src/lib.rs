@@ -1,4 +1,5 @@
-//! Operating system services: time, DNS, thread priorities, memory limits, and the lifecycle of the process.
+//! Operating system services: time, DNS, thread priorities, memory limits, the lifecycle of the process, and other
+//! processes.
 
 pub mod clock;
 pub mod dns;
@@ -7,3 +8,4 @@ pub mod memory;
 mod blocking_cache;
 pub mod lifecycle;
 pub mod threads;
+pub mod processes;

@@ -42,7 +42,7 @@ const EDGES: [(&str, &str); 25] = [
         "admin backup epoch-log format http logic node os pacing proto registry sandbox settings store tls",
     ),
     ("host/client", "pacing proto tls"),
-    ("host/bench", "client guest-sdk logic proto tls"),
+    ("host/bench", "client guest-sdk logic os proto tls"),
     (
         "host/cli",
         "backup bench builtin client format logic node os pacing proto sandbox server settings store tls toolchain",

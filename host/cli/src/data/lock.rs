@@ -24,7 +24,7 @@ const KILL_WAIT: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(100);
 /// How often `mks lock` checks whether processes have ended after SIGTERM or SIGKILL.
 const EXIT_POLL: Duration = Duration::from_millis(20);
-/// The longest pause between two checks whether the command may be signalled. Each check reads all of `/proc`.
+/// The longest pause between two checks whether the command may be signalled. Each check lists all processes.
 const PERMISSION_CHECK_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// How long `mks lock` tries to release the lock, or to read who holds it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,12 +7,13 @@ use super::signals::{STOP_SIGNALS, send, set_ignored};
 use crate::ui::output::remark;
 use anyhow::Context as _;
 use libc::{c_int, pid_t};
+use mks_os::processes::{self, Process};
 use rustix::io::Errno;
-use rustix::process::{Pid, WaitOptions, getpid, test_kill_process, wait};
+use rustix::process::{Pid, WaitOptions, getpid, test_kill_process, test_kill_process_group, wait};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -78,31 +79,6 @@ pub(crate) fn survivors_text(processes: &[pid_t]) -> String {
     )
 }
 
-/// A running process, as `/proc` describes it.
-#[derive(Debug, PartialEq, Eq)]
-struct Process {
-    id: pid_t,
-    parent: pid_t,
-    group: pid_t,
-}
-
-impl Process {
-    /// Parses `/proc/PID/stat`. `None` for a process that has exited.
-    fn parse(stat: &str) -> Option<Self> {
-        // The second field is the program's name in parentheses, and may contain any character.
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        fields.next().filter(|state| *state != "Z")?;
-        let id = stat.split(' ').next()?.parse().ok()?;
-        Some(Self { id, parent: fields.next()?.parse().ok()?, group: fields.next()?.parse().ok()? })
-    }
-
-    /// All running processes. Empty on systems without `/proc`.
-    fn all() -> Vec<Self> {
-        let stats = fs::read_dir("/proc").into_iter().flatten().flatten().map(|entry| entry.path().join("stat"));
-        stats.filter_map(|path| Self::parse(&String::from_utf8_lossy(&fs::read(path).ok()?))).collect()
-    }
-}
-
 /// The process groups of a command and its descendants. Some programs, such as `timeout`, start a group of their own.
 #[derive(Debug)]
 struct ProcessGroups {
@@ -137,8 +113,20 @@ impl ProcessGroups {
 
     /// The command and its descendants, as far as they still run.
     fn processes(&mut self) -> Vec<pid_t> {
-        let mut processes = self.update(&Process::all());
-        // `/proc` may hide the processes of other users.
+        let mut all = processes::all();
+        if all.is_empty() {
+            // Without a list, the id of a group stands for all its members.
+            let has_members =
+                |group: &pid_t| Pid::from_raw(*group).is_some_and(|id| test_kill_process_group(id) != Err(Errno::SRCH));
+            all.extend(self.others.iter().copied().filter(has_members).map(|group| Process {
+                id: group,
+                parent: 0,
+                group,
+            }));
+        }
+        // The list may hide the processes of other users.
+        all.extend(self.command.filter(|id| all.iter().all(|one| one.id != *id)).and_then(Process::find));
+        let mut processes = self.update(&all);
         processes.extend(self.command.filter(|command| !processes.contains(command)));
         processes
     }
@@ -146,7 +134,7 @@ impl ProcessGroups {
     /// Signals all groups. The command's group is first, so that the command gets the signal before it sees its
     /// children exit. For SIGKILL the guard's group is last, because the guard itself may be the caller.
     fn signal(&mut self, signal: c_int) {
-        self.update(&Process::all());
+        self.processes();
         let mut groups: Vec<pid_t> = self.guard.into_iter().chain(self.others.iter().copied()).collect();
         if signal == libc::SIGKILL {
             groups.reverse();
@@ -340,12 +328,6 @@ fn wait_for_deadline(lines: &Receiver<String>, mut clock: impl FnMut() -> Durati
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_process_is_parsed_whatever_its_name() {
-        assert_eq!(Process::parse("7 (a) S 1 (b) R 5 6 6 0"), Some(Process { id: 7, parent: 5, group: 6 }));
-        assert_eq!(Process::parse("7 (sh) Z 5 6 6 0"), None);
-    }
 
     #[test]
     fn descendants_are_found_in_other_groups_and_after_their_parent_has_ended() {

@@ -15,8 +15,7 @@ pub(crate) fn with_author<T>(request: T) -> tonic::Request<T> {
 /// The author as `user@host`, in printable ASCII.
 fn user_at_host() -> String {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok()).filter(|user| !user.is_empty());
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
-    let host = host.unwrap_or_default();
-    let who = format!("{}@{}", user.as_deref().unwrap_or("unknown"), host.trim());
+    let system = rustix::system::uname();
+    let who = format!("{}@{}", user.as_deref().unwrap_or("unknown"), system.nodename().to_string_lossy());
     who.chars().map(|c| if c.is_ascii_graphic() { c } else { '?' }).take(WHO_BYTES_MAX).collect()
 }

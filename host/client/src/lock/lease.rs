@@ -224,8 +224,10 @@ pub(crate) fn random() -> u64 {
 
 /// The value of a lock: this process, its machine, and a random id of the acquisition.
 fn holder() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
-    let host = host.as_deref().map_or("an unknown machine", str::trim);
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_else(|_| "an unknown machine".to_owned());
     format!("process {} on {host} (id {:016x})", std::process::id(), random())
 }
 

@@ -26,9 +26,9 @@ use crate::runtime::bindings::datatype::{crdt, crdt_delta};
 use crate::runtime::bindings::meanings::meaning;
 use crate::runtime::bindings::{replaceable, trimmable};
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
+use crate::runtime::cpu_clock::thread_cpu_time;
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
-use cpu_time::ThreadTime;
 use limits::{Usage, needs_trial_merge};
 use mks_logic::model::id::{Dot, NodeId};
 use mks_logic::model::time::Hlc;
@@ -264,9 +264,9 @@ impl DataType {
         call: impl FnOnce(&mut Instance) -> Result<T, DataTypeError>,
     ) -> Result<(T, Usage), DataTypeError> {
         self.call_fresh(input_bytes, |instance| {
-            let begun = (input_bytes > SMALL_INPUT_BYTES).then(ThreadTime::now);
+            let begun = (input_bytes > SMALL_INPUT_BYTES).then(thread_cpu_time);
             let answer = call(instance)?;
-            let cpu_time = begun.map(|begun| begun.elapsed()).unwrap_or_default();
+            let cpu_time = begun.map(|begun| thread_cpu_time() - begun).unwrap_or_default();
             Ok((answer, Usage { input_bytes, memory_bytes: instance.store.data().grown_bytes(), cpu_time }))
         })
     }

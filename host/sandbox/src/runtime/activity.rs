@@ -1,8 +1,8 @@
 //! What a resolver or data type has done on this node: counters for metrics, and a log for its author.
 
+use super::cpu_clock::thread_cpu_time;
 use super::engine::{REASON_CHARS_MAX, shorten};
 use crate::counters::CallCounters;
-use cpu_time::ThreadTime;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -67,10 +67,10 @@ impl Activity {
 
     fn observe_one_in<T>(&self, period: u64, call: impl FnOnce() -> T) -> T {
         let calls = self.calls.fetch_add(1, Relaxed) + 1;
-        let begun = calls.is_multiple_of(period).then(ThreadTime::now);
+        let begun = calls.is_multiple_of(period).then(thread_cpu_time);
         let answer = call();
         if let Some(begun) = begun {
-            self.cpu_ns.fetch_add(begun.elapsed().as_nanos() as u64 * period, Relaxed);
+            self.cpu_ns.fetch_add((thread_cpu_time() - begun).as_nanos() as u64 * period, Relaxed);
         }
         answer
     }

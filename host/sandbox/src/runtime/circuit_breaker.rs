@@ -12,7 +12,7 @@
 //! Slow calls wait for their keyspace's turn, except on the event loop. There, using more than [`SLOW_MAX`] of CPU time
 //! per second in slow calls also counts as a failure.
 
-use cpu_time::ThreadTime;
+use super::cpu_clock::thread_cpu_time;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -105,12 +105,12 @@ impl CircuitBreaker {
     /// is the number of conflicts that the call resolves.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
-        let work = ThreadTime::now();
+        let work = thread_cpu_time();
         let answer = call();
         let now = Instant::now();
         // Read the thread's CPU clock only if the call was slow in wall time, because the read costs a system call.
         if now.saturating_duration_since(begun) >= SLOW {
-            self.record_work(now, conflicts, work.elapsed());
+            self.record_work(now, conflicts, thread_cpu_time() - work);
         }
         answer
     }

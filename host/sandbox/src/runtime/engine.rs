@@ -1,10 +1,10 @@
 //! Configures the wasmtime engine: compiler settings, resource limits, and deadlines through epoch interruption.
 
+use super::cpu_clock::thread_cpu_time;
 use super::panic_text::panic_text;
 use super::values::Siblings;
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
-use cpu_time::ThreadTime;
 use mks_logic::port::Files;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -273,7 +273,7 @@ impl Engine {
         store.limiter(|state| state);
         store.set_hostcall_fuel(self.answer_bytes_max);
         store.set_max_component_handles(HANDLES_MAX);
-        store.epoch_deadline_callback(|mut store| Ok(store.data_mut().timer.check(ThreadTime::now().as_duration())));
+        store.epoch_deadline_callback(|mut store| Ok(store.data_mut().timer.check(thread_cpu_time())));
         deadline.start(&mut store);
         store
     }
@@ -291,7 +291,7 @@ impl Engine {
         let mut store = self.store(deadline);
         store.data_mut().grown_bytes_max = memory_bytes;
         store.epoch_deadline_callback(|mut store| {
-            let left = store.data_mut().timer.left(ThreadTime::now().as_duration());
+            let left = store.data_mut().timer.left(thread_cpu_time());
             Ok(if left.is_zero() { UpdateDeadline::Interrupt } else { UpdateDeadline::Continue(1) })
         });
         store
@@ -388,7 +388,7 @@ impl CallTimer {
         }
         self.ticks_left = self.ticks_left.saturating_sub(1);
         if self.ticks_left == 0 {
-            match self.check(ThreadTime::now().as_duration()) {
+            match self.check(thread_cpu_time()) {
                 UpdateDeadline::Continue(ticks) => self.ticks_left = ticks,
                 timeout => return Ok(timeout),
             }
@@ -550,12 +550,5 @@ mod tests {
         {
             assert!(!is_shortage(&plugin_error), "{plugin_error:#}");
         }
-    }
-
-    #[test]
-    fn thread_cpu_time_excludes_sleep() {
-        let before = ThreadTime::now();
-        std::thread::sleep(Duration::from_millis(30));
-        assert!(before.elapsed() < Duration::from_millis(20));
     }
 }

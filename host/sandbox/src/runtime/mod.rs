@@ -2,6 +2,7 @@
 
 pub(crate) mod bindings;
 pub(crate) mod values;
+pub(crate) mod cpu_clock;
 mod panic_text;
 pub(crate) mod engine;
 pub(crate) mod budget;

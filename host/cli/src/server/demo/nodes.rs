@@ -55,7 +55,8 @@ impl LocalCluster {
         key.write_new(&directory.path().join(KEY_FILE)).context("can't write the cluster key")?;
         let peers: io::Result<Vec<_>> = (0..NODES).map(|_| Port::reserve()).collect();
         let peers = peers.context("can't find a free port")?;
-        let cut = has_regions.then(|| Arc::new(Cut::new(directory.path().join(CUT_FILE), peers[CUT_NODE - 1].address)));
+        let cut = Cut { file: directory.path().join(CUT_FILE), node: CUT_NODE, peer: peers[CUT_NODE - 1].address };
+        let cut = has_regions.then(|| Arc::new(cut));
         Ok(Self { nodes: Vec::new(), directory, program: program.to_owned(), peers: peers.into_iter(), cut })
     }
 
@@ -65,15 +66,8 @@ impl LocalCluster {
             let peer = self.peers.next().expect("each of the nodes has a port");
             let node = Node::start(id, peer, self).with_context(|| format!("can't start node {id}"))?;
             self.nodes.push(node);
-            self.update_cut();
         }
         Ok(())
-    }
-
-    fn update_cut(&self) {
-        if let Some((cut, node)) = self.cut.as_ref().zip(self.nodes.get(CUT_NODE - 1)) {
-            cut.set_process(node.process.id());
-        }
     }
 
     /// The file that cuts a region off while it exists.
@@ -107,7 +101,6 @@ impl LocalCluster {
             for node in &mut self.nodes {
                 node.supervise().with_context(|| format!("can't restart node {}, so the demo has ended", node.id))?;
             }
-            self.update_cut();
             let has_node = self.nodes.iter().any(|node| node.state != State::Failed);
             ensure!(has_node, "all nodes have failed, so the demo has ended");
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -2,16 +2,15 @@
 //!
 //! Each node advertises a port of the relay as its peer address. The nodes themselves know nothing of cuts.
 
-use super::cut::{Cut, Ports};
+use super::cut::Cut;
 use super::ports::Port;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::OnceCell;
 
 /// More than the largest gossip datagram.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -53,47 +52,31 @@ async fn relay_streams(listener: TcpListener, node: SocketAddr, cut: Arc<Cut>) {
 }
 
 async fn relay_stream(mut caller: TcpStream, node: SocketAddr, cut: Arc<Cut>) -> io::Result<()> {
-    let ports = (caller.peer_addr()?.port(), caller.local_addr()?.port());
-    let connection = Connection { ports, accepted: Instant::now(), node, cut, is_from_cut_node: OnceCell::new() };
-    if connection.is_cut().await? {
+    let mut first_bytes = Vec::new();
+    let crosses_cut = cut.has_opened(&mut caller, &mut first_bytes).await? != (node == cut.peer);
+    let is_cut = || crosses_cut && cut.is_on();
+    if is_cut() {
         return Ok(());
     }
     let mut called = TcpStream::connect(node).await?;
     caller.set_nodelay(true)?;
     called.set_nodelay(true)?;
+    called.write_all(&first_bytes).await?;
     let (from_caller, to_caller) = caller.split();
     let (from_called, to_called) = called.split();
     tokio::select! {
-        ended = connection.copy(from_caller, to_called) => ended,
-        ended = connection.copy(from_called, to_caller) => ended,
+        ended = copy(from_caller, to_called, is_cut) => ended,
+        ended = copy(from_called, to_caller, is_cut) => ended,
     }
 }
 
-/// A connection that the relay has accepted for `node`.
-struct Connection {
-    ports: Ports,
-    accepted: Instant,
-    node: SocketAddr,
-    cut: Arc<Cut>,
-    /// Finding the caller is slow, so that waits for the first cut.
-    is_from_cut_node: OnceCell<bool>,
-}
-
-impl Connection {
-    async fn is_cut(&self) -> io::Result<bool> {
-        let Self { ports, accepted, node, cut, is_from_cut_node } = self;
-        let is_from_cut_node = is_from_cut_node.get_or_try_init(|| cut.has_opened(*ports, *accepted));
-        Ok(cut.is_on() && *is_from_cut_node.await? != (*node == cut.peer))
-    }
-
-    async fn copy(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        loop {
-            let bytes = from.read(&mut buffer).await?;
-            if bytes == 0 || self.is_cut().await? {
-                return Ok(());
-            }
-            to.write_all(&buffer[..bytes]).await?;
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, is_cut: impl Fn() -> bool) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let bytes = from.read(&mut buffer).await?;
+        if bytes == 0 || is_cut() {
+            return Ok(());
         }
+        to.write_all(&buffer[..bytes]).await?;
     }
 }

@@ -173,8 +173,5 @@ fn shadow_samples(store_engine: &str, stats: &ShadowStats) -> Vec<Sample> {
 /// The resident set size (RSS) of this process. Zero if the system does not report it.
 #[must_use]
 pub fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|rest| rest.trim().strip_suffix("kB")).and_then(|kib| kib.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
+    mks_os::processes::resident_bytes(std::process::id()).unwrap_or(0)
 }
