@@ -18,13 +18,13 @@ use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse,
-    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, LoadReport,
-    LoadReportRequest, NodeReport, PeerKey, PeerMessage, PluginLogReport, PluginLogRequest, PutIfRequest,
-    PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse,
-    SessionRequest, SessionResponse, SessionResult, TouchRequest, Version, ViewRequest, ViewResponse, WatchRequest,
-    WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
+    BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DeleteIfRequest,
+    DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest, GetResponse,
+    Key, LoadReport, LoadReportRequest, NodeReport, PeerKey, PeerMessage, PluginLogReport, PluginLogRequest,
+    PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest,
+    ScanResponse, SessionRequest, SessionResponse, SessionResult, TouchRequest, Version, ViewRequest, ViewResponse,
+    WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -290,6 +290,10 @@ impl Kv for Service {
     }
 
     async fn apply_if(&self, _: Request<ApplyIfRequest>) -> Result<Response<ApplyResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn apply_keeping_ttl(&self, _: Request<ApplyKeepingTtlRequest>) -> Result<Response<ApplyResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 

@@ -5,7 +5,7 @@ use crate::transport::operation::keys_of;
 use crate::transport::routes::{KeyspaceKind, Routes, keyspace_of};
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{BatchResult, PutKeepingTtlRequest, TouchRequest, batch_result};
+use mks_proto::v1::{ApplyKeepingTtlRequest, BatchResult, PutKeepingTtlRequest, TouchRequest, batch_result};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -22,6 +22,7 @@ impl Client {
             Operation::PutIf(_)
             | Operation::DeleteIf(_)
             | Operation::ApplyIf(_)
+            | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { condition: Some(_), .. })
             | Operation::Touch(TouchRequest { condition: Some(_), .. })
             | Operation::PutKeepingTtl(PutKeepingTtlRequest { condition: Some(_), .. }) => {
                 if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {

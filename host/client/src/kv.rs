@@ -16,10 +16,10 @@ use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse,
-    Condition, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest,
-    GetResponse, GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest,
-    RangeResponse, TouchRequest, ViewRequest, ViewResponse, WriteResponse,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
+    BatchRequest, BatchResponse, Condition, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
+    GetManyRequest, GetRequest, GetResponse, GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest,
+    PutStateRequest, RangeRequest, RangeResponse, TouchRequest, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -239,6 +239,15 @@ impl Client {
         self.call_typed(Operation::ApplyIf(request)).await
     }
 
+    /// Applies an operation like [`Self::apply`], but its TTL counts only for a new value. With a counter, that is the
+    /// fixed window of a rate limit, and the response's `expires_ms` is the end of the window.
+    ///
+    /// # Errors
+    /// As for [`Self::apply_if`].
+    pub async fn apply_keeping_ttl(&self, request: ApplyKeepingTtlRequest) -> Result<ApplyResponse, Error> {
+        self.call_typed(Operation::ApplyKeepingTtl(request)).await
+    }
+
     async fn call_typed(&self, operation: Operation) -> Result<ApplyResponse, Error> {
         match self.call(Retry::Once, operation).await? {
             Answer::Applied(applied) => Ok(applied),
@@ -375,6 +384,10 @@ impl Client {
             let mut operation = plan.operation.clone();
             if let Operation::Apply(ApplyRequest { options: Some(options), .. })
             | Operation::ApplyAndView(ApplyAndViewRequest {
+                apply: Some(ApplyRequest { options: Some(options), .. }),
+                ..
+            })
+            | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest {
                 apply: Some(ApplyRequest { options: Some(options), .. }),
                 ..
             })

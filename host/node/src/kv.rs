@@ -24,11 +24,11 @@ use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request;
 use mks_proto::v1::kv_server::{Kv, KvServer};
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse,
-    DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetManyResponse,
-    GetRequest, GetResponse, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest,
-    RangeResponse, ScanRequest, ScanResponse, SessionRequest, TouchRequest, ViewRequest, ViewResponse, WatchRequest,
-    WatchResponse, WriteResponse,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
+    BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
+    GetManyRequest, GetManyResponse, GetRequest, GetResponse, PutIfRequest, PutKeepingTtlRequest, PutRequest,
+    PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, TouchRequest, ViewRequest,
+    ViewResponse, WatchRequest, WatchResponse, WriteResponse,
 };
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use session::Session;
@@ -200,6 +200,14 @@ impl Kv for KvService {
 
     async fn apply_if(&self, request: Request<ApplyIfRequest>) -> Result<Response<ApplyResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.apply_if(message)).await?;
+        Ok(Response::new(convert::applied(&self.handle, reply, &signer)?))
+    }
+
+    async fn apply_keeping_ttl(
+        &self,
+        request: Request<ApplyKeepingTtlRequest>,
+    ) -> Result<Response<ApplyResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.apply_keeping_ttl(message)).await?;
         Ok(Response::new(convert::applied(&self.handle, reply, &signer)?))
     }
 

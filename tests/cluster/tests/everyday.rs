@@ -164,6 +164,26 @@ async fn a_touch_changes_a_lifetime_and_a_write_can_keep_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_operation_can_set_the_lifetime_of_a_new_value_only() {
+    let cluster = Cluster::of(3);
+    let json = |line: String| serde_json::from_str::<Value>(&printed(&cluster, &line)).unwrap();
+    for (keyspace, is_linearizable) in [("loose", false), ("strict", true)] {
+        create(&cluster, settings(keyspace, Some("pn-counter"), is_linearizable)).await;
+        let first = json(format!("counter add ada --ttl 1h --keep-ttl --get --json -k {keyspace}"));
+        let window_end = &first["expires_ms"];
+        assert!(first["value"] == 1 && window_end.is_u64(), "{first}");
+        for node in 1..=3 {
+            let call = format!("POST {keyspace}/apply/ada?ttl_ms=1&keep_ttl=true");
+            assert_eq!(&http(&cluster, node, &call, &["--data", "add 1"]).1["expires_ms"], window_end);
+        }
+        let viewed = json(format!("view ada --json -k {keyspace}"));
+        assert_eq!((&viewed["answer"], &viewed["expires_ms"]), (&"4".into(), window_end));
+        let renewed = json(format!("counter add ada --ttl 7d --json -k {keyspace}"));
+        assert!(renewed["expires_ms"].as_u64() > window_end.as_u64());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idempotent_write_goes_on_after_a_node_has_missed_its_quorum() {
     // Two clusters stand in for a node that is cut off and one that is not.
     let mut lonely = Cluster::of(2);

@@ -68,6 +68,8 @@ pub struct RegisterEvent {
     pub answer: Option<Vec<u64>>,
     /// What a read or a failed condition returned.
     pub seen: Option<ShownState>,
+    /// The expiry that a view returned.
+    pub viewed_expiry_ms: Option<u64>,
     /// Whether the request ended with an error which promises that nothing was changed.
     pub is_void: bool,
     /// Whether the request replaces a whole document.

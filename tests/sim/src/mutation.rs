@@ -283,7 +283,7 @@ mutations! {
     TouchByClock, "touch-by-clock";
     /// Injected bug: a touch loses the tie against its original, so the lifetime stays as it was.
     TouchLost, "touch-lost";
-    /// Injected bug: a put that should keep the lifetime removes it.
+    /// Injected bug: a write that should keep the lifetime replaces it.
     LifetimeNotKept, "lifetime-not-kept";
     /// Injected bug: the retry of a linearizable operation gets its answer from the key's current state.
     AnswerFromLaterState, "answer-from-later-state";

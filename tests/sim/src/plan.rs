@@ -98,7 +98,7 @@ pub struct Plan {
     pub deletes_types: bool,
     /// The longest lifetime that clients give a value, or 0 if no value expires.
     pub ttl_ms: u64,
-    /// Whether clients also touch keys. In a linearizable keyspace, some puts then keep the lifetime.
+    /// Whether clients also touch keys. In a linearizable keyspace, some puts or all increments keep the lifetime.
     pub touches: bool,
     /// Set if some ranges, scans and watches have a filter. It leaves out the multiples of this number.
     pub filter: Option<u8>,
@@ -160,6 +160,7 @@ impl Plan {
         let needed = match self.paxos {
             _ if !self.faults.has(Fault::Releases) => return LEVEL,
             _ if self.regions.is_some() => REGIONS_LEVEL,
+            Some(paxos) if paxos.typed && self.touches => return LEVEL,
             Some(paxos) if paxos.typed || self.touches => ANSWERS_LEVEL.max(TOUCH_LEVEL),
             // Earlier releases apply a delayed first attempt again once the key has forgotten its retry.
             Some(_) if self.limits.trail_writes_max < Limits::default().trail_writes_max => ATTEMPTS_LEVEL,

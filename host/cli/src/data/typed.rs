@@ -15,8 +15,8 @@ use mks_client::{Channel, Client, Error};
 use mks_format::json::is_json_patch;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse,
-    ViewRequest, ViewResponse,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, Condition,
+    ListKeyspacesRequest, ListKeyspacesResponse, ViewRequest, ViewResponse,
 };
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
@@ -75,8 +75,33 @@ pub(crate) struct OperationArgs {
     /// there is none, the value keeps its expiry
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
+    /// Keep the expiry of an existing value, so that a TTL applies only to a new one
+    #[arg(long)]
+    keep_ttl: bool,
     #[command(flatten)]
     common: WriteArgs,
+}
+
+impl OperationArgs {
+    /// Applies an operation with the oldest call that has all its options.
+    async fn send(
+        &self,
+        client: &Client,
+        (key, operation): (&KeyArgs, Bytes),
+        condition: Option<Condition>,
+        question: Option<Bytes>,
+    ) -> Result<ApplyResponse, Error> {
+        let options = Some(self.common.deduplicated(self.ttl, None));
+        let apply = ApplyRequest { key: Some(key.key()), operation, options };
+        match (condition, question) {
+            (condition, question) if self.keep_ttl => {
+                client.apply_keeping_ttl(ApplyKeepingTtlRequest { apply: Some(apply), condition, question }).await
+            }
+            (None, None) => client.apply(apply).await,
+            (None, Some(question)) => client.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }).await,
+            (condition, question) => client.apply_if(ApplyIfRequest { apply: Some(apply), condition, question }).await,
+        }
+    }
 }
 
 /// `mks apply`
@@ -165,13 +190,9 @@ pub(crate) struct ItemsArgs {
 }
 
 pub(crate) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) -> Result<(), Failure> {
-    let apply = apply_request(&args.key, &args.write, operation(client, args).await?);
+    let operation = operation(client, args).await?;
     let question = args.view.clone().map(|question| Bytes::from(question.unwrap_or_default()));
-    let applied = match (args.condition.condition(), question) {
-        (None, None) => client.apply(apply).await?,
-        (None, Some(question)) => client.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }).await?,
-        (condition, question) => client.apply_if(ApplyIfRequest { apply: Some(apply), condition, question }).await?,
-    };
+    let applied = args.write.send(client, (&args.key, operation), args.condition.condition(), question).await?;
     if args.view.is_none() {
         return report(&applied, output);
     }
@@ -202,8 +223,8 @@ async fn operation(client: &Client, args: &ApplyArgs) -> Result<Bytes, Failure> 
 
 pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
     let viewed = client.view(view_request(&args.key, &args.read, args.question.join(" "))).await?;
-    let ViewResponse { answer, revision, .. } = viewed.ok_or(Failure::NotFound)?;
-    print_answer(&answer, with_revision(json!({}), revision), output)
+    let ViewResponse { answer, revision, expires_ms, .. } = viewed.ok_or(Failure::NotFound)?;
+    print_answer(&answer, with_revision(with_expiry(json!({}), expires_ms), revision), output)
 }
 
 /// Prints the answer of a data type as it is, or as a part of `json`.
@@ -223,12 +244,11 @@ pub(crate) async fn counter(client: &Client, command: &CounterCommand, output: &
         CounterCommand::Add { key, amount, get, write } => {
             COUNTER.check(client, key, write.common.deadline).await?;
             let word = if *amount < 0 { "sub" } else { "add" };
-            let request = apply_request(key, write, format!("{word} {}", amount.unsigned_abs()));
+            let operation = format!("{word} {}", amount.unsigned_abs()).into();
+            let applied = write.send(client, (key, operation), None, get.then(Bytes::new)).await?;
             if !get {
-                return report(&client.apply(request).await?, output);
+                return report(&applied, output);
             }
-            let request = ApplyAndViewRequest { apply: Some(request), question: Bytes::new() };
-            let applied = client.apply_and_view(request).await?;
             print_count(&applied.answer, applied_json(&applied), output)
         }
         CounterCommand::Get { key, read } => {
@@ -270,7 +290,7 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     SET.check(client, &args.key, args.write.common.deadline).await?;
     let mut done = Vec::with_capacity(args.items.len());
     for item in &args.items {
-        let applied = client.apply(apply_request(&args.key, &args.write, format!("{word} {item}"))).await;
+        let applied = args.write.send(client, (&args.key, format!("{word} {item}").into()), None, None).await;
         done.push(applied.map_err(|error| match done.len() {
             _ if args.items.len() == 1 => error.into(),
             count => {
@@ -286,11 +306,6 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     let acks = done.iter().map(|applied| applied.acks).min().unwrap_or_default();
     let all: Vec<Value> = done.iter().map(applied_json).collect();
     output.result(&all, |_| format!("OK, {} items, each on {acks} owners at least", done.len()))
-}
-
-fn apply_request(key: &KeyArgs, write: &OperationArgs, operation: impl Into<Bytes>) -> ApplyRequest {
-    let options = write.common.deduplicated(write.ttl, None);
-    ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) }
 }
 
 fn view_request(key: &KeyArgs, read: &ReadArgs, question: String) -> ViewRequest {
@@ -317,5 +332,13 @@ fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
 fn applied_json(applied: &ApplyResponse) -> Value {
     let ApplyResponse { written, acks, hints, reply, .. } = applied;
     let reply = reply.as_ref().map(|reply| String::from_utf8_lossy(reply));
-    with_revision(with_written(json!({ "acks": acks, "hints": hints, "reply": reply }), *written), applied.revision)
+    let json = with_expiry(json!({ "acks": acks, "hints": hints, "reply": reply }), applied.expires_ms);
+    with_revision(with_written(json, *written), applied.revision)
+}
+
+fn with_expiry(mut json: Value, expires_ms: u64) -> Value {
+    if expires_ms > 0 {
+        json["expires_ms"] = expires_ms.into();
+    }
+    json
 }

@@ -136,6 +136,7 @@ impl_kv! {
         put_keeping_ttl(v1::PutKeepingTtlRequest) -> v1::WriteResponse,
         touch(v1::TouchRequest) -> v1::WriteResponse,
         apply_if(v1::ApplyIfRequest) -> v1::ApplyResponse,
+        apply_keeping_ttl(v1::ApplyKeepingTtlRequest) -> v1::ApplyResponse,
         apply_and_view(v1::ApplyAndViewRequest) -> v1::ApplyResponse,
         put_state(v1::PutStateRequest) -> v1::WriteResponse,
         delete(v1::DeleteRequest) -> v1::WriteResponse,

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyIfRequest, ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, ErrorCause,
-    GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult, TouchRequest, ViewRequest,
-    WriteOptions,
+    ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, BatchIfRequest, BatchRequest,
+    DeleteRequest, ErrorCause, GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult,
+    TouchRequest, ViewRequest, WriteOptions,
 };
 use std::time::Duration;
 use tonic::{Code, Response, Status};
@@ -23,7 +23,11 @@ pub(crate) async fn send(
 ) -> Result<Response<Answer>, Status> {
     let is_recent = matches!(
         operation,
-        Operation::ApplyAndView(_) | Operation::ApplyIf(_) | Operation::Touch(_) | Operation::PutKeepingTtl(_)
+        Operation::ApplyAndView(_)
+            | Operation::ApplyIf(_)
+            | Operation::ApplyKeepingTtl(_)
+            | Operation::Touch(_)
+            | Operation::PutKeepingTtl(_)
     );
     let explain = |status| if is_recent && is_unknown_call(&status) { not_upgraded() } else { status };
     let absent =
@@ -38,8 +42,14 @@ pub(crate) async fn send(
             answer => Ok(Response::new(answer)),
         };
     }
-    let reads_key =
-        matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Touch(_) | Operation::ApplyAndView(_));
+    let reads_key = matches!(
+        operation,
+        Operation::Get(_)
+            | Operation::View(_)
+            | Operation::Touch(_)
+            | Operation::ApplyAndView(_)
+            | Operation::ApplyKeepingTtl(_)
+    );
     Box::pin(unary(operation, channel)).await.or_else(|status| {
         let detail = detail_of(&status);
         if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(explain(status)) }
@@ -76,6 +86,7 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
         Operation::ApplyAndView(request) => kv.apply_and_view(request).await?.map(Answer::Applied),
         Operation::ApplyIf(request) => kv.apply_if(request).await?.map(Answer::Applied),
+        Operation::ApplyKeepingTtl(request) => kv.apply_keeping_ttl(request).await?.map(Answer::Applied),
         Operation::Touch(request) => kv.touch(request).await?.map(Answer::Written),
         Operation::PutKeepingTtl(request) => kv.put_keeping_ttl(request).await?.map(Answer::Written),
     })
@@ -99,6 +110,7 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
         Operation::DeleteIf(request) => (request.delete.as_ref().and_then(|delete| delete.key.as_ref()), &[], &[]),
         Operation::PutKeepingTtl(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
         Operation::ApplyAndView(ApplyAndViewRequest { apply, .. })
+        | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { apply, .. })
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => {
             (apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[])
         }
@@ -119,6 +131,7 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
         | Operation::Touch(TouchRequest { options, .. })
         | Operation::Apply(ApplyRequest { options, .. }) => options,
         Operation::ApplyAndView(ApplyAndViewRequest { apply, .. })
+        | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { apply, .. })
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => &mut apply.get_or_insert_default().options,
         Operation::PutKeepingTtl(request) => &mut request.put.get_or_insert_default().options,
         Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,

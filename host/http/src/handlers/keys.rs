@@ -401,12 +401,16 @@ fn raw_value_response(found: GetResponse, kind: &'static str) -> Response {
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("none"));
     headers.insert(WRITTEN, version.written.into());
     put_etag(headers, version.revision);
-    if version.expires_ms > 0 {
-        headers.insert(EXPIRES_MS, version.expires_ms.into());
-    }
+    put_expiry(headers, version.expires_ms);
     put_token(headers, CONTEXT, &found.context);
     put_token(headers, SESSION, &found.session);
     response
+}
+
+pub(super) fn put_expiry(headers: &mut HeaderMap, expires_ms: u64) {
+    if expires_ms > 0 {
+        headers.insert(EXPIRES_MS, expires_ms.into());
+    }
 }
 
 fn siblings(found: GetResponse) -> Response {

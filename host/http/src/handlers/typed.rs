@@ -1,8 +1,8 @@
 //! The HTTP handlers for values of data types (CRDTs): operations, queries and raw states.
 
 use super::keys::{
-    NO_SNIFFING, WRITE_PARAMS, answer, attempt_if, call_read, call_write, key_of, query, session_of, with_tokens,
-    write, write_options, written_fields, written_json,
+    NO_SNIFFING, WRITE_PARAMS, answer, attempt_if, call_read, call_write, key_of, put_expiry, query, session_of,
+    with_tokens, write, write_options, written_fields, written_json,
 };
 use crate::answer::{Refusal, SESSION, put_token};
 use crate::body::read_body;
@@ -40,16 +40,17 @@ pub(super) async fn apply_body(
     (headers, body): (&HeaderMap, Body),
     check_last: impl FnOnce(&[u8]) -> Result<(), Refusal>,
 ) -> Result<Response, Refusal> {
-    let mut params = write_params(handle, uri, headers, &["view", "question"])?;
+    let mut params = write_params(handle, uri, headers, &["view", "question", "keep_ttl"])?;
     let key = key_of(uri, route, &mut params)?;
     let options = write_options(&mut params, headers)?;
     let question = question_of(&mut params)?;
+    let keeps_ttl = params.flag("keep_ttl")?;
     check_idempotency_key(headers, &options)?;
     let conditions = Conditions::of_write(headers)?;
     let apply = |checker: Checker<'_>, operation, condition| {
         let apply = ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) };
         let request = checker.apply_when(Some(apply), condition, question.clone())?;
-        Ok(Request { connection: unread.connection(handle.node), ..request })
+        Ok(Request { keeps_ttl, connection: unread.connection(handle.node), ..request })
     };
     let any_condition = conditions.as_ref().map(|_| Condition { when: Some(NEVER) });
     check(handle, caller, |checker| apply(checker.preview(), Bytes::new(), any_condition))?;
@@ -128,6 +129,7 @@ pub(super) async fn view_of(
     let viewed = convert::viewed(handle, call_read(handle, caller, request).await?, &signer)?;
     let mut response =
         ([(CONTENT_TYPE, HeaderValue::from_static(media_type)), NO_SNIFFING], viewed.answer).into_response();
+    put_expiry(response.headers_mut(), viewed.expires_ms);
     put_token(response.headers_mut(), SESSION, &viewed.session);
     Ok(response)
 }
@@ -162,7 +164,7 @@ fn write_params(handle: &Handle, uri: &Uri, headers: &HeaderMap, own: &[&str]) -
 }
 
 fn applied_json(applied: ApplyResponse, has_answer: bool) -> Response {
-    let ApplyResponse { written, acks, hints, reply, revision, answer, session } = applied;
+    let ApplyResponse { written, acks, hints, reply, revision, answer, session, expires_ms } = applied;
     let written = WriteResponse { written, acks, hints, revision, session, ..WriteResponse::default() };
     let mut json = written_fields(&written);
     if let (Some(fields), Some(reply)) = (json.as_object_mut(), reply) {
@@ -170,6 +172,9 @@ fn applied_json(applied: ApplyResponse, has_answer: bool) -> Response {
     }
     if has_answer && let Some(fields) = json.as_object_mut() {
         items::put(fields, "answer", &answer);
+    }
+    if expires_ms > 0 {
+        json["expires_ms"] = expires_ms.into();
     }
     with_tokens(&written, Json(json))
 }

@@ -27,8 +27,11 @@ use alloc::format;
 /// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
 ///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
 ///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`]; [`SECTIONS_LEVEL`];
-///   [`BACKUP_FORMAT_3_LEVEL`].
+///   [`BACKUP_FORMAT_3_LEVEL`]; [`KEPT_EXPIRY_LEVEL`].
 pub const LEVEL: u32 = 8;
+
+/// From this feature level on, an operation of a data type can set the TTL of a new value only.
+pub const KEPT_EXPIRY_LEVEL: u32 = 8;
 
 /// From this feature level on, a backup may patch large buckets, have pages, and be made in segments.
 pub const BACKUP_FORMAT_3_LEVEL: u32 = 8;

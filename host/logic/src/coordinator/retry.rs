@@ -192,9 +192,9 @@ impl Attempts {
             Ok(Answer::Applied { answer: Some(answer), .. }) if answer.len() > REPLY_BYTES_MAX => {
                 LastAttempt::Unknown(identity)
             }
-            Ok(Answer::Applied { written, revision, acks, hints, reply, answer }) => {
+            Ok(Answer::Applied { written, revision, acks, hints, reply, answer, expires_ms }) => {
                 let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
-                LastAttempt::Done(Ok(Answer::Applied { written, revision, acks, hints, reply, answer }))
+                LastAttempt::Done(Ok(Answer::Applied { written, revision, acks, hints, reply, answer, expires_ms }))
             }
             reply @ Ok(_) => LastAttempt::Done(reply),
             Err(error) if is_unwritten && error.effect() != WriteEffect::Unknown => LastAttempt::Refused,
@@ -265,8 +265,17 @@ mod tests {
     #[test]
     fn long_replies_are_not_cached() {
         let mut cache = Attempts::new(10);
-        let applied =
-            |reply| Ok(Answer::Applied { written: Hlc(1), revision: None, acks: 2, hints: 0, reply, answer: None });
+        let applied = |reply| {
+            Ok(Answer::Applied {
+                written: Hlc(1),
+                revision: None,
+                acks: 2,
+                hints: 0,
+                reply,
+                answer: None,
+                expires_ms: 0,
+            })
+        };
         for (id, bytes, kept) in [(1, REPLY_BYTES_MAX, true), (2, REPLY_BYTES_MAX + 1, false)] {
             let output = Some(Bytes::from(alloc::vec![7; bytes]));
             cache.begin(id, 1, false);

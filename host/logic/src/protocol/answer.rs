@@ -58,6 +58,8 @@ pub enum Answer {
         reply: Option<Bytes>,
         /// The answer to the request's question, if it had one.
         answer: Option<Bytes>,
+        /// When the value expires, in Unix milliseconds. Zero: never.
+        expires_ms: u64,
     },
     /// The result of a query on a data type.
     Viewed {
@@ -65,6 +67,8 @@ pub enum Answer {
         answer: Option<Bytes>,
         /// In a linearizable keyspace: the revision of the value.
         revision: Option<Hlc>,
+        /// When the value expires, in Unix milliseconds. Zero: never.
+        expires_ms: u64,
     },
     /// One page of the results of a range or a scan.
     Listed {

@@ -1,8 +1,8 @@
 //! A client request: an operation with its options.
 
 use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, State,
-    TOUCH_LEVEL, UNDO_LEVEL,
+    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, INSPECTOR_LEVEL, KEPT_EXPIRY_LEVEL, LINEARIZABLE_LEVEL,
+    QUERIES_LEVEL, State, TOUCH_LEVEL, UNDO_LEVEL,
 };
 use crate::model::context::Context;
 use crate::model::id::{Dot, NodeId, PartitionId};
@@ -50,7 +50,7 @@ pub struct Request {
     pub ttl_ms: Option<u64>,
     /// When the value of a put expires, in Unix milliseconds. It overrides `ttl_ms`. Zero: the value does not expire.
     pub expires_ms: Option<u64>,
-    /// A put keeps the expiry of the value that it replaces. Its own lifetime applies only if the key is absent.
+    /// A put or an operation keeps the expiry of the key's value. Its own lifetime applies only if the key is absent.
     pub keeps_ttl: bool,
     /// For an operation of a data type: a query to answer on the state right after it.
     pub question: Option<Bytes>,
@@ -202,6 +202,7 @@ impl Request {
             (*origin == Origin::Restore, BACKUP_LEVEL),
             (*origin == Origin::Undo, UNDO_LEVEL),
             (*keeps_ttl, TOUCH_LEVEL),
+            (*keeps_ttl && matches!(operation, Operation::Apply { .. }), KEPT_EXPIRY_LEVEL),
             (question.is_some(), ANSWERS_LEVEL),
             (filter.is_some(), INSPECTOR_LEVEL),
         ];

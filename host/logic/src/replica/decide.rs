@@ -170,7 +170,7 @@ impl<'a> Register<'a> {
         if earlier.is_applied {
             let kept = self.trail.answer(earlier.id).zip(question_hash(command));
             let answer = kept.and_then(|(kept, asked)| kept.starts_with(&asked).then(|| kept.slice(asked.len()..)));
-            return Decided::Applied { revision: earlier.revision, reply: None, answer };
+            return Decided::Applied { revision: earlier.revision, reply: None, answer, expires_ms: self.expires_ms };
         }
         match command.condition {
             Some(condition) if !condition.holds(self.revision()) => self.condition_failed(),
@@ -220,9 +220,10 @@ impl<'a> Register<'a> {
                 };
                 self.digest = value_digest(value.as_deref());
                 self.value = value;
+                let expires_ms = self.expires_ms;
                 // A write that has waited for long may bring a value that has already expired.
                 self.expire();
-                Decided::Applied { revision, reply, answer }
+                Decided::Applied { revision, reply, answer, expires_ms }
             }
             Err(error) => Decided::NotApplied(error),
         }

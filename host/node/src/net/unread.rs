@@ -240,7 +240,7 @@ mod tests {
     use hyper::body::Body as _;
 
     fn answer(bytes: usize) -> Reply {
-        Ok(Answer::Viewed { answer: Some(vec![7; bytes].into()), revision: None })
+        Ok(Answer::Viewed { answer: Some(vec![7; bytes].into()), revision: None, expires_ms: 0 })
     }
 
     #[test]

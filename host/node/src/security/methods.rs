@@ -90,6 +90,7 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Kv/Apply", Keyspace),
     method("/mks.v1.Kv/ApplyAndView", Keyspace),
     method("/mks.v1.Kv/ApplyIf", Keyspace),
+    method("/mks.v1.Kv/ApplyKeepingTtl", Keyspace),
     method("/mks.v1.Kv/View", Keyspace),
     method("/mks.v1.Kv/PutState", Keyspace),
     method("/mks.v1.Kv/Range", Keyspace),
@@ -177,7 +178,7 @@ pub static ROUTES: &[Method] = &[
     route("/v1/keyspaces/{keyspace}/batch", &["/mks.v1.Kv/Batch", "/mks.v1.Kv/BatchIf"]),
     route(
         "/v1/keyspaces/{keyspace}/apply/{key}",
-        &["/mks.v1.Kv/Apply", "/mks.v1.Kv/ApplyAndView", "/mks.v1.Kv/ApplyIf"],
+        &["/mks.v1.Kv/Apply", "/mks.v1.Kv/ApplyAndView", "/mks.v1.Kv/ApplyIf", "/mks.v1.Kv/ApplyKeepingTtl"],
     ),
     route("/v1/keyspaces/{keyspace}/view/{key}", &["/mks.v1.Kv/View"]),
     route("/v1/keyspaces/{keyspace}/state/{key}", &["/mks.v1.Kv/PutState"]),

@@ -366,11 +366,16 @@ impl FakeEventLoop {
                     hints: 0,
                     reply: Some("done".into()),
                     answer: request.question.clone(),
+                    expires_ms: request.expires_ms.unwrap_or_default(),
                 })
             }
             Operation::List(listing) => Ok(self.page(listing)),
-            Operation::View { query, .. } if query.is_empty() => Ok(Answer::Viewed { answer: None, revision: None }),
-            Operation::View { query, .. } => Ok(Answer::Viewed { answer: Some(query.clone()), revision: None }),
+            Operation::View { query, .. } if query.is_empty() => {
+                Ok(Answer::Viewed { answer: None, revision: None, expires_ms: 0 })
+            }
+            Operation::View { query, .. } => {
+                Ok(Answer::Viewed { answer: Some(query.clone()), revision: None, expires_ms: 0 })
+            }
             Operation::Batch { items } => {
                 let replies = items.iter().map(|item| self.write(&item.key, item.value.as_ref())).collect();
                 Ok(Answer::Batch { replies })

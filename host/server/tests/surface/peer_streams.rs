@@ -125,7 +125,7 @@ impl Pair {
 
     /// Sends a message that counts as `bytes` in the outbox.
     fn send(&mut self, tag: u64, bytes: usize) -> bool {
-        let reply = Ok(Answer::Viewed { answer: Some(vec![0; bytes - 64].into()), revision: None });
+        let reply = Ok(Answer::Viewed { answer: Some(vec![0; bytes - 64].into()), revision: None, expires_ms: 0 });
         let is_queued = self.link.send(Message::Forwarded { tag: Tag(tag), reply }, None);
         self.link.flush();
         is_queued

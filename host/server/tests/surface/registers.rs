@@ -72,6 +72,7 @@ impl Registers {
                     hints: 0,
                     reply: None,
                     answer: request.question.clone(),
+                    expires_ms: request.expires_ms.unwrap_or_default(),
                 })
             }
             // A listing returns all keys in one page, whatever its bounds are.

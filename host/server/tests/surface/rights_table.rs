@@ -27,7 +27,7 @@ const TABLE: &[(&str, &str)] = &[
     ("-RWOA", "Access/Account, Access/ChangePassword, Access/CreateToken, Access/RevokeToken, GET /v1/account"),
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
-    ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/ApplyIf, Kv/Touch, Kv/PutKeepingTtl"),
+    ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/ApplyIf, Kv/Touch, Kv/PutKeepingTtl, Kv/ApplyKeepingTtl"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, PATCH /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
@@ -91,7 +91,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             call(node, token, path, BatchIfRequest { items, options: None }).await
         }
         // A `DeleteIfRequest` with only a key is valid for each method whose field 1 is a write.
-        Some("PutIf" | "DeleteIf" | "PutKeepingTtl" | "ApplyAndView" | "ApplyIf") => {
+        Some("PutIf" | "DeleteIf" | "PutKeepingTtl" | "ApplyAndView" | "ApplyIf" | "ApplyKeepingTtl") => {
             let delete = Some(DeleteRequest { key: key("k"), options: None });
             call(node, token, path, DeleteIfRequest { delete, condition: None }).await
         }

@@ -70,7 +70,11 @@ pub(crate) fn answers(
         let shown = found.iter().find(|found| found.key == *key);
         let versions: Vec<Version> = shown.map(|found| found.versions.clone()).unwrap_or_default();
         let answer = if sim.plan.workload.is_typed() {
-            Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()), revision: None }
+            Answer::Viewed {
+                answer: versions.first().and_then(|version| version.value.clone()),
+                revision: None,
+                expires_ms: 0,
+            }
         } else {
             // A range read returns no causal context for an absent key. The client must therefore read such a key with
             // a get before writing it.

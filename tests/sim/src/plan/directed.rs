@@ -137,6 +137,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("purged-touches", |seed| Plan { touches: true, ..late_writes(seed) }, &[]),
     scenario("leases", |seed| Plan { touches: true, ..rival_proposers(seed) }, &[Bug::LifetimeNotKept]),
     scenario("ids", ids, &[Bug::AnswerFromLaterState]),
+    scenario("windows", |seed| Plan { touches: true, ..ids(seed) }, &[Bug::LifetimeNotKept]),
     scenario("ill-node", Plan::ill, &[]),
     scenario("ill-owner", |seed| Plan::only_ill(seed, false), &[Bug::LinksUntimed, Bug::DiskUntimed]),
     scenario("ill-proposer", |seed| Plan::only_ill(seed, true), &[Bug::DistanceUnreported]),

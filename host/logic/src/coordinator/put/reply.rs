@@ -18,7 +18,7 @@ impl WriteOp {
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
         // A retry has found that the value was deleted after the operation.
         if self.has_question && self.version.is_tombstone() {
-            return Answer::Viewed { answer: None, revision: None };
+            return Answer::Viewed { answer: None, revision: None, expires_ms: 0 };
         }
         if self.is_typed_touch && self.version.is_tombstone() {
             return Answer::Found { versions: Vec::new(), context: None, latest: self.version.written };
@@ -31,6 +31,7 @@ impl WriteOp {
                 hints,
                 reply: self.plugin_reply.clone(),
                 answer: self.plugin_answer.clone(),
+                expires_ms: self.version.expires_ms,
             };
         }
         Answer::Written {

@@ -2,7 +2,8 @@
 
 use super::plugin::check_quarantine;
 use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, Duty, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL,
+    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, Duty, Feature, INSPECTOR_LEVEL, KEPT_EXPIRY_LEVEL, Keyspace,
+    PURGE_LEVEL, TOUCH_LEVEL,
 };
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
@@ -150,7 +151,8 @@ impl Node {
             _ if !request.keeps_ttl => Ok(()),
             Operation::Put { .. } if request.sloppy => Err(not_sloppy("a put that keeps the lifetime")),
             Operation::Put { .. } => self.check_level(TOUCH_LEVEL),
-            _ => Err(OpError::Invalid("only a put can keep a lifetime; nothing was done".into())),
+            Operation::Apply { .. } => self.check_level(KEPT_EXPIRY_LEVEL),
+            _ => Err(OpError::Invalid("only a put or an operation can keep a lifetime; nothing was done".into())),
         }
     }
 

@@ -249,7 +249,8 @@ impl Node {
             let versions = Vec::from_iter(answer.and_then(|value| lineage::showing(&read.versions, value)));
             Answer::Found { versions, context: None, latest: read.latest }
         } else {
-            Answer::Viewed { answer, revision: read.versions.first().and_then(Version::revision) }
+            let revision = read.versions.first().and_then(Version::revision);
+            Answer::Viewed { answer, revision, expires_ms: lineage::expires_ms(read.versions.iter()) }
         };
         self.finish(step, tag, Ok(answer));
     }

@@ -101,7 +101,7 @@ pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime
     })
 }
 
-/// Whether an existing value keeps its expiry. An operation without a lifetime does that, and a put only on request.
+/// Whether an existing value keeps its expiry. An operation without a lifetime does that, and other writes on request.
 pub(super) fn keeps_expiry(request: &Request, keyspace: &Keyspace) -> bool {
     let has_lifetime = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
     request.keeps_ttl || !has_lifetime && matches!(request.operation, Operation::Apply { .. })

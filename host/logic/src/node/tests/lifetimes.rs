@@ -1,4 +1,4 @@
-//! Tests touches, and puts that keep a lifetime, in a cluster of three nodes.
+//! Tests touches, and writes that keep a lifetime, in a cluster of three nodes.
 
 use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, TOUCH_LEVEL};
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId};
@@ -199,6 +199,30 @@ fn a_put_that_keeps_the_lifetime_uses_its_own_only_for_an_absent_key() {
     }
 }
 
+fn apply_keeping_ttl(keyspace: KeyspaceId) -> Request {
+    let apply = Request::new(Operation::Apply { key: key_in(keyspace), operation: "+a".into() });
+    Request { keeps_ttl: true, ttl_ms: Some(150), ..apply }
+}
+
+#[test]
+fn an_operation_that_keeps_the_lifetime_begins_a_window_only_after_the_last_one() {
+    let (mut cluster, _) = cluster();
+    let tallies = cluster.state.keyspaces[&TALLIES].clone();
+    let keyspace = Keyspace { name: "quotas".into(), mode: KeyspaceMode::Linearizable, ..tallies };
+    cluster.apply(&Entry::CreateKeyspace { keyspace });
+    for keyspace in [TALLIES, cluster.state.keyspace("quotas").unwrap().0] {
+        let start_ms = cluster.now.wall_ms;
+        // Each operation comes 100 ms after the previous one.
+        for (node, end_ms) in [(1, start_ms + 150), (2, start_ms + 150), (3, start_ms + 350), (1, start_ms + 350)] {
+            let applied = cluster.run(node, apply_keeping_ttl(keyspace));
+            assert!(matches!(applied, Ok(Answer::Applied { expires_ms, .. }) if expires_ms == end_ms), "{applied:?}");
+            let viewed = cluster.run(2, Request::new(Operation::View { key: key_in(keyspace), query: "".into() }));
+            assert!(matches!(viewed, Ok(Answer::Viewed { expires_ms, .. }) if expires_ms == end_ms), "{viewed:?}");
+            cluster.advance(100);
+        }
+    }
+}
+
 #[test]
 fn a_refusal_says_what_to_do_instead() {
     let (mut cluster, _) = cluster();
@@ -219,9 +243,8 @@ fn a_cluster_with_an_older_node_refuses_what_that_node_would_ignore() {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: TOUCH_LEVEL - 1 });
     let apply = Request::new(Operation::Apply { key: key_in(TALLIES), operation: "a".into() });
-    for request in
-        [touch(LWW, 1), Request { keeps_ttl: true, ..put(LWW, 1) }, Request { question: Some("".into()), ..apply }]
-    {
+    let asking = Request { question: Some("".into()), ..apply };
+    for request in [touch(LWW, 1), Request { keeps_ttl: true, ..put(LWW, 1) }, asking, apply_keeping_ttl(TALLIES)] {
         assert_eq!(cluster.run(1, request), Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }));
     }
 }

@@ -213,7 +213,7 @@ fn the_data_type_answers_a_view_from_all_states_of_a_quorum() {
     let (states, text) = (vec!["2/2/7 x".into()], Bytes::new());
     assert_eq!(job.input, PluginInput::View { states: states.into(), text });
     let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::View(Ok("1".into())))));
-    assert_eq!(reply(&out), Some(Ok(Answer::Viewed { answer: Some("1".into()), revision: None })));
+    assert_eq!(reply(&out), Some(Ok(Answer::Viewed { answer: Some("1".into()), revision: None, expires_ms: 0 })));
     let out = solo.submit(view());
     let out = read(&mut solo, &out);
     let Some(Effect::Disk(Job::Plugin(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Plugin(_)))) else {

@@ -26,6 +26,6 @@ fn an_answer_has_its_operation_once_until_the_value_is_deleted() {
             assert_eq!(str::from_utf8(&answer).unwrap().matches('x').count(), bytes);
         }
         cluster.run(1, Request::new(Operation::Delete { key })).unwrap();
-        assert_eq!(cluster.run(3, attempt(true)), Ok(Answer::Viewed { answer: None, revision: None }));
+        assert_eq!(cluster.run(3, attempt(true)), Ok(Answer::Viewed { answer: None, revision: None, expires_ms: 0 }));
     }
 }

@@ -167,7 +167,7 @@ fn concurrent_states_of_a_data_type_are_joined() {
     assert_eq!(restore(&mut cluster, &key, &[Some("a"), Some("b")], 9), Some(Restored::Written));
     open(&mut cluster, TALLIES);
     let view = run(&mut cluster, Request::new(Operation::View { key, query: Bytes::new() }));
-    assert_eq!(view, Ok(Answer::Viewed { answer: Some("a\nb".into()), revision: None }));
+    assert_eq!(view, Ok(Answer::Viewed { answer: Some("a\nb".into()), revision: None, expires_ms: 0 }));
 }
 
 #[test]

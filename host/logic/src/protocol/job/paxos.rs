@@ -128,6 +128,8 @@ pub enum Decided {
         reply: Option<Bytes>,
         /// The answer to the command's question, from the attempt that was applied. `None` if that did not ask it.
         answer: Option<Bytes>,
+        /// When the key's value expires, in Unix milliseconds. Zero: never, or the key is absent.
+        expires_ms: u64,
     },
     /// The condition does not hold. The field is the key's value, or `None` if the key is absent.
     ConditionFailed(Option<Version>),

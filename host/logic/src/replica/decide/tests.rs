@@ -215,7 +215,12 @@ fn a_data_type_sees_the_latest_state_and_may_refuse() {
     assert!(matches!(results[0], Decided::NotApplied(TypeError::Refused(_))));
     assert_eq!(
         results[1],
-        Decided::Applied { revision: version.revision().unwrap(), reply: Some("done".into()), answer: None }
+        Decided::Applied {
+            revision: version.revision().unwrap(),
+            reply: Some("done".into()),
+            answer: None,
+            expires_ms: NOW_MS + 99
+        }
     );
     assert_eq!(version.expires_ms, NOW_MS + 99);
     assert_eq!(String::from_utf8_lossy(&version.value.unwrap()).lines().count(), 2);
@@ -240,10 +245,13 @@ fn a_retry_gets_the_answer_of_the_attempt_that_was_applied() {
     let mut history = History::new();
     let first = history.round([asking(1, "a")]);
     let (revision, answer) = (revision(&first.results[0]), first.version.value);
-    assert_eq!(first.results, [Decided::Applied { revision, reply: Some("done".into()), answer: answer.clone() }]);
+    assert_eq!(
+        first.results,
+        [Decided::Applied { revision, reply: Some("done".into()), answer: answer.clone(), expires_ms: 0 }]
+    );
     let deleted = history.round([command(2, Action::Delete)]).version;
     history.0.base = Record::decode(&Record::of(deleted).encode()).unwrap().into_versions().pop();
-    assert_eq!(history.run(retry(asking(1, "a"))), Decided::Applied { revision, reply: None, answer });
+    assert_eq!(history.run(retry(asking(1, "a"))), Decided::Applied { revision, reply: None, answer, expires_ms: 0 });
 }
 
 #[test]
@@ -254,7 +262,7 @@ fn a_retry_with_another_question_changes_nothing_and_gets_no_answer() {
         let mut history = History::new();
         let revision = revision(&history.run(attempt(first)));
         let again = history.round([retry(attempt(second))]);
-        assert_eq!(again.results, [Decided::Applied { revision, reply: None, answer: None }]);
+        assert_eq!(again.results, [Decided::Applied { revision, reply: None, answer: None, expires_ms: 0 }]);
         assert!(!again.is_change);
     }
 }

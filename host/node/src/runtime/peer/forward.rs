@@ -228,16 +228,19 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             let versions = versions.iter().map(wire_version).collect();
             WireReply::Found(ForwardedFound { versions, context, latest: latest.0 })
         }
-        Ok(Answer::Applied { written, revision, acks, hints, reply, answer }) => {
+        Ok(Answer::Applied { written, revision, acks, hints, reply, answer, expires_ms }) => {
             let acks = (*acks).into();
             let hints = (*hints).into();
             let revision = revision.map(|revision| revision.0);
             let (reply, answer) = (reply.clone(), answer.clone());
-            WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply, answer })
+            let (written, expires_ms) = (written.0, *expires_ms);
+            WireReply::Applied(ForwardedApplied { written, revision, acks, hints, reply, answer, expires_ms })
         }
-        Ok(Answer::Viewed { answer, revision }) => {
-            WireReply::Viewed(ForwardedViewed { answer: answer.clone(), revision: revision.map(|revision| revision.0) })
-        }
+        Ok(Answer::Viewed { answer, revision, expires_ms }) => WireReply::Viewed(ForwardedViewed {
+            answer: answer.clone(),
+            revision: revision.map(|revision| revision.0),
+            expires_ms: *expires_ms,
+        }),
         Ok(Answer::Listed { found, count, rest, read_bytes }) => WireReply::Listed(ForwardedListed {
             found: found.iter().map(wire_shown).collect(),
             count: *count,
@@ -290,9 +293,12 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
                 hints,
                 reply: wire.reply,
                 answer: wire.answer,
+                expires_ms: wire.expires_ms,
             }))
         }
-        WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer, revision: wire.revision.map(Hlc) })),
+        WireReply::Viewed(ForwardedViewed { answer, revision, expires_ms }) => {
+            Ok(Ok(Answer::Viewed { answer, revision: revision.map(Hlc), expires_ms }))
+        }
         WireReply::Listed(ForwardedListed { found, count, rest, read_bytes }) => {
             let found = found.into_iter().map(shown).collect::<Result<_, _>>()?;
             Ok(Ok(Answer::Listed { found, count, rest, read_bytes }))

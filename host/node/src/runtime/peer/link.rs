@@ -446,7 +446,7 @@ mod tests {
         let mut link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
         let viewed = |bytes: usize| {
             let answer = Some(vec![0; bytes].into());
-            Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer, revision: None }) }
+            Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer, revision: None, expires_ms: 0 }) }
         };
         assert!(!link.send(viewed(MESSAGE_BYTES_MAX), None));
         assert!(link.send(viewed(VALUE_BYTES_MAX), None));

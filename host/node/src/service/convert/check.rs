@@ -334,11 +334,12 @@ impl<'a> Checker<'a> {
             Some(session_operation::Operation::BatchIf(request)) => self.batch_if(request),
             Some(session_operation::Operation::ApplyAndView(request)) => self.apply_and_view(request),
             Some(session_operation::Operation::ApplyIf(request)) => self.apply_if(request),
+            Some(session_operation::Operation::ApplyKeepingTtl(request)) => self.apply_keeping_ttl(request),
             Some(session_operation::Operation::Touch(request)) => self.touch(request),
             Some(session_operation::Operation::PutKeepingTtl(request)) => self.put_keeping_ttl(request),
             None => Err(Fault::invalid(
                 "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if, batch_if, \
-                 apply_and_view, apply_if, touch or put_keeping_ttl; it may be newer than this node",
+                 apply_and_view, apply_if, apply_keeping_ttl, touch or put_keeping_ttl; it may be newer than this node",
             )
             .with_cause(v1::ErrorCause::UnknownCall)),
         }

@@ -98,13 +98,14 @@ pub fn batch(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Batc
 pub fn applied(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<ApplyResponse, Fault> {
     let session = signer.sign_session(&reply);
     match answer_of(handle, reply)? {
-        Answer::Applied { written, revision, acks, hints, reply, answer } => Ok(ApplyResponse {
+        Answer::Applied { written, revision, acks, hints, reply, answer, expires_ms } => Ok(ApplyResponse {
             written: written.0,
             revision: revision_number(revision),
             acks: acks.into(),
             hints: hints.into(),
             reply,
             answer: answer.unwrap_or_default(),
+            expires_ms,
             session,
         }),
         Answer::Viewed { answer: None, .. } => {
@@ -122,8 +123,8 @@ pub fn applied(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Ap
 pub fn viewed(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<ViewResponse, Fault> {
     let session = signer.sign_session(&reply);
     match answer_of(handle, reply)? {
-        Answer::Viewed { answer: Some(answer), revision } => {
-            Ok(ViewResponse { answer, session, revision: revision_number(revision) })
+        Answer::Viewed { answer: Some(answer), revision, expires_ms } => {
+            Ok(ViewResponse { answer, session, revision: revision_number(revision), expires_ms })
         }
         Answer::Viewed { answer: None, .. } => {
             Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") })
@@ -152,8 +153,8 @@ pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Rep
         Ok(Answer::Applied { .. }) => {
             applied(handle, reply, signer).map_or_else(|fault| Result::Error(fault.into()), Result::Applied)
         }
-        Ok(Answer::Viewed { answer: Some(answer), revision }) => {
-            Result::Viewed(ViewResponse { answer, session, revision: revision_number(revision) })
+        Ok(Answer::Viewed { answer: Some(answer), revision, expires_ms }) => {
+            Result::Viewed(ViewResponse { answer, session, revision: revision_number(revision), expires_ms })
         }
         Ok(Answer::Viewed { answer: None, .. }) => {
             return SessionResult { id, session, result: Some(Result::NotFound(true)), ..SessionResult::default() };

@@ -81,6 +81,12 @@ impl Invariant for Expiry {
     }
 
     fn register_replied(&mut self, sim: &SimState, event: &RegisterEvent) -> Verdict {
+        if let (true, Some(ShownState::List(increments)), Some(viewed)) =
+            (sim.plan.touches, &event.seen, event.viewed_expiry_ms)
+            && viewed != increments.first().map_or(0, |first| TOUCHED_MS + first)
+        {
+            return Err(format!("{event:?} shows another expiry than that of the counter's first increment"));
+        }
         let Some(ShownState::Value { value: value @ Some(_), expires_ms, .. }) = event.seen else { return Ok(()) };
         let differs = |write: &&RegisterEvent| write.call.writes == Some(value) && write.expires_ms != expires_ms;
         let write = sim.history.registers.iter().find(differs);

@@ -153,6 +153,7 @@ impl World {
             expires_ms: 0,
             answer: None,
             seen: None,
+            viewed_expiry_ms: None,
             replaces: false,
             is_void: false,
         };
@@ -195,7 +196,14 @@ impl World {
 
     /// Turns some puts that expect a revision into touches, and lets others keep the lifetime. In the history, a touch
     /// writes its number. That number is above the one of the value that it touches.
+    ///
+    /// Each increment of a counter keeps the lifetime, and brings an expiry from which its number can be read.
     fn vary_lifetime(&mut self, request: &mut Request, event: &mut RegisterEvent) {
+        if self.sim.plan.touches && matches!(request.operation, Operation::Apply { .. }) {
+            request.expires_ms = event.call.writes.flatten().map(|number| TOUCHED_MS + number);
+            request.keeps_ttl = self.sim.plan.mutation != Some(Mutation::LifetimeNotKept);
+            return;
+        }
         let (true, Expect::Is(before @ Some(_)), Some(Some(number))) =
             (self.sim.plan.touches, event.call.expect, event.call.writes)
         else {
@@ -279,10 +287,11 @@ impl World {
 
     /// Records a page as one quorum read of each key in the part `span` that it covers.
     fn record_range(&mut self, pending: &PendingCall, span: &Span, found: &[Listed]) {
+        let is_typed = self.sim.plan.is_typed();
         let SimState { keys, history, now_us, .. } = &mut self.sim;
         for (at, key) in keys.iter().enumerate().filter(|(_, key)| span.contains(&key.engine_key(PARTITION_BITS))) {
             let version = found.iter().find(|listed| listed.key == *key).and_then(|listed| listed.versions.first());
-            let touch = version.and_then(|version| version.expires_ms.checked_sub(TOUCHED_MS));
+            let touch = version.filter(|_| !is_typed).and_then(|version| version.expires_ms.checked_sub(TOUCHED_MS));
             let shown = match version.and_then(|version| version.value.as_deref()) {
                 Some(value) => numbers(value).map(|number| touch.max(Some(number))).collect(),
                 None => vec![None],
@@ -315,7 +324,8 @@ impl World {
                 event.answer = Some(numbers(forged.as_deref().or(answer.as_deref()).unwrap_or_default()).collect());
             }
             Ok(Answer::Found { versions, latest, .. }) => event.seen = Some(shown(versions.first(), *latest)),
-            Ok(Answer::Viewed { answer, .. }) => {
+            Ok(Answer::Viewed { answer, expires_ms, .. }) => {
+                event.viewed_expiry_ms = Some(*expires_ms);
                 event.seen = Some(ShownState::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
             }
             Err(OpError::ConditionFailed { current: Some(found) }) if found.value.is_none() => {

@@ -73,12 +73,16 @@ impl Proposer {
                  more was written; repeat that request as it was, or view the value"
                     .into(),
             )),
-            Decided::Applied { revision: written, reply, answer } => Ok(match (&command.action, Some(written)) {
-                (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply, answer },
-                (_, revision) => {
-                    Answer::Written { written, revision, acks, hints: 0, context: None, is_overruled: false }
-                }
-            }),
+            Decided::Applied { revision: written, reply, answer, expires_ms } => {
+                Ok(match (&command.action, Some(written)) {
+                    (Action::Apply(_), revision) => {
+                        Answer::Applied { written, revision, acks, hints: 0, reply, answer, expires_ms }
+                    }
+                    (_, revision) => {
+                        Answer::Written { written, revision, acks, hints: 0, context: None, is_overruled: false }
+                    }
+                })
+            }
             Decided::ConditionFailed(None) if command.action == Action::Touch => Ok(found(None, latest)),
             Decided::ConditionFailed(current) => {
                 // The stored state of a data type means nothing to a client, so return only its revision.

@@ -78,7 +78,15 @@ fn answers() -> Vec<Answer> {
     };
     vec![
         Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None, is_overruled: false },
-        Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None },
+        Answer::Applied {
+            written: Hlc(9),
+            revision: None,
+            acks: 2,
+            hints: 1,
+            reply: None,
+            answer: None,
+            expires_ms: 0,
+        },
         Answer::Applied {
             written: Hlc(9),
             revision: None,
@@ -86,8 +94,9 @@ fn answers() -> Vec<Answer> {
             hints: 0,
             reply: Some("true".into()),
             answer: Some("".into()),
+            expires_ms: 8,
         },
-        Answer::Viewed { answer: None, revision: None },
+        Answer::Viewed { answer: None, revision: None, expires_ms: 0 },
         Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 },
         Answer::Listed {
             found: vec![Listed {
@@ -101,7 +110,7 @@ fn answers() -> Vec<Answer> {
             rest: Some("".into()),
             read_bytes: 9,
         },
-        Answer::Viewed { answer: Some("3".into()), revision: Some(Hlc(7)) },
+        Answer::Viewed { answer: Some("3".into()), revision: Some(Hlc(7)), expires_ms: 8 },
         Answer::Written {
             written: Hlc(9),
             revision: None,

@@ -31,4 +31,12 @@ impl Checker<'_> {
         let put = request.put.ok_or_else(|| Fault::invalid("the field `put` is missing; set it to the write"))?;
         Ok(Request { keeps_ttl: true, ..self.put_when(put, request.condition)? })
     }
+
+    /// Validates and authorizes an operation of a data type that keeps the lifetime.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn apply_keeping_ttl(self, request: v1::ApplyKeepingTtlRequest) -> Result<Request, Fault> {
+        Ok(Request { keeps_ttl: true, ..self.apply_when(request.apply, request.condition, request.question)? })
+    }
 }
