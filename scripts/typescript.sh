@@ -36,7 +36,7 @@ pack_typescript_client() {
   # The client's lock file pins the versions in the project too.
   cp "$package/package-lock.json" "$typescript_project"
   printf '{ "type": "module", "dependencies": { %s"mks-client": "file:mks-client.tgz" } }\n' \
-    "$(printf '"%s": "*", ' typescript @types/{node,express-session} esbuild express{,-session} keyv)" \
+    "$(printf '"%s": "*", ' typescript @types/{node,express-session} esbuild express{,-session,-rate-limit} keyv)" \
     >"$typescript_project/package.json"
   npm_in "$typescript_project" install --ignore-scripts
 }

@@ -93,6 +93,8 @@ class Driver:
                 await self.call(client.counter(key).add, int(request["amount"]))
             case "add_and_get":
                 return str(await self.call(client.counter(key).add_and_get, int(request["amount"])))
+            case "hit":
+                return str((await self.call(client.counter(key).hit, request["ttl_ms"] / 1000)).count)
             case "count":
                 return str(await self.call(client.counter(key).value))
             case "lock":

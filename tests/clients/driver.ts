@@ -94,6 +94,8 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
       return null;
     case "add_and_get":
       return client.counter(key).addAndGet(BigInt(request.amount));
+    case "hit":
+      return String((await client.counter(key).hit(request.ttl_ms ?? Infinity)).count);
     case "count":
       return client.counter(key).value();
     case "lock":

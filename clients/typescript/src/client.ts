@@ -210,12 +210,12 @@ export class Client {
 
   /** Asks the keyspace's data type about a value, by default for all of it. Undefined if the key is absent. */
   async view(key: Key, question: Data = "", options?: CallOptions): Promise<Buffer | undefined> {
-    return this.#typed(key).view(question, options);
+    return (await this.#typed(key).view(question, options))?.answer;
   }
 
   /** Applies an operation, and asks about the value right after it. Only a linearizable keyspace answers exactly. */
   async applyAndView(key: Key, operation: Data, question: Data = "", options?: OperationOptions): Promise<Buffer> {
-    return this.#typed(key).applyAndView(operation, question, options);
+    return (await this.#typed(key).applyAndView(operation, question, options)).answer;
   }
 
   /** The `pn-counter` or `g-counter` at a key. */

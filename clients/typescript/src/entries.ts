@@ -153,9 +153,12 @@ export interface Applied extends Omit<Written, "context"> {
   readonly reply: Buffer | undefined;
 }
 
+export function expiryOf(expiresMs: bigint): Date | undefined {
+  return expiresMs ? new Date(Math.min(Number(expiresMs), LATEST_MS)) : undefined;
+}
+
 function versionOf({ value, written, expiresMs, revision }: kv.Version): Version {
-  const expires = expiresMs ? new Date(Math.min(Number(expiresMs), LATEST_MS)) : undefined;
-  return { value, written, expires, revision };
+  return { value, written, expires: expiryOf(expiresMs), revision };
 }
 
 export function entryOf(key: kv.Key | kv.Item, found: Partial<kv.GetResponse> = {}): Entry {

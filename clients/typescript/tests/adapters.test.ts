@@ -5,8 +5,10 @@ import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import express from "express";
+import { rateLimit } from "express-rate-limit";
 import session from "express-session";
 import { Keyv } from "keyv";
+import { MksRateLimitStore } from "mks-client/express-rate-limit";
 import { MksStore } from "mks-client/express-session";
 import { KeyvMks } from "mks-client/keyv";
 import { Cluster, eventually, newKeyspace, PROJECT, run, test } from "./cluster.js";
@@ -86,6 +88,29 @@ test("each request renews a session, and the store lists and clears the sessions
   assert.equal(await site.visit("/look"), "undefined");
 });
 
+test("a limit admits exactly its number of a burst, and takes hits back only within their window", async () => {
+  using client = await newKeyspace({ linearizable: true, dataType: "pn-counter" });
+  const store = new MksRateLimitStore({ client });
+  const app = express().use(rateLimit({ store, limit: 10, windowMs: 3_600_000, keyGenerator: () => "ada" }));
+  await using server = app.get("/", (_, response) => response.end()).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const burst = await Promise.all(Array.from({ length: 100 }, () => fetch(url, { headers: { connection: "close" } })));
+  const count = (status: number) => burst.filter((response) => response.status === status).length;
+  assert.deepEqual([count(200), count(429)], [10, 90]);
+
+  const resetTime = (await store.get("ada"))?.resetTime;
+  assert.ok(resetTime && resetTime.getTime() > Date.now() + 3_000_000);
+  await store.decrement("ada");
+  assert.deepEqual(await store.increment("ada"), { totalHits: 100, resetTime });
+  await client.counter("other:ada").hit(3_600_000);
+  await store.resetAll();
+  await store.decrement("ada");
+  assert.equal(await store.get("ada"), undefined);
+  assert.equal((await store.increment("ada")).totalHits, 1);
+  assert.equal((await client.counter("other:ada").hits()).count, 1);
+});
+
 test("Keyv keeps values until their TTL, and clears only its own namespace", async () => {
   using client = await newKeyspace({ linearizable: true });
   const keyv = (namespace: string) => new Keyv(new KeyvMks({ client }), { namespace, throwOnErrors: true });
@@ -100,7 +125,7 @@ test("Keyv keeps values until their TTL, and clears only its own namespace", asy
   assert.deepEqual([await one.has("b:k"), await other.delete("k"), await other.delete("k")], [false, true, false]);
 });
 
-test("the manual's program with both adapters passes tsc --strict, and runs as an ESM bundle", async () => {
+test("the manual's program with all adapters passes tsc --strict, and runs as an ESM bundle", async () => {
   const manual = readFileSync("../../docs/clients/frameworks.md", "utf8").split("## Express")[1];
   const cluster = await Cluster.start(1);
   for (const [, words] of manual.matchAll(/^\$ mks (.*)/gm)) await cluster.mks(...words.split(" "));

@@ -9,7 +9,7 @@ from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap
 from ._filters import Fields, Where
 from ._keyspaces import Keyspace
 from ._locks import AsyncLock
-from ._records import Context, Record, Version, Written
+from ._records import Context, Hits, Record, Version, Written
 from ._streams import AsyncCursor, Change, Event, Live, Reset
 from ._transport.settings import Tls
 from .errors import Error
@@ -39,6 +39,7 @@ __all__ = [
     "Error",
     "Event",
     "Fields",
+    "Hits",
     "HyperLogLog",
     "Key",
     "Keyspace",

@@ -125,6 +125,8 @@ class Counter(_Wrapper[AsyncCounter]):
 
     add = _blocking(AsyncCounter.add)
     add_and_get = _blocking(AsyncCounter.add_and_get)
+    hit = _blocking(AsyncCounter.hit)
+    hits = _blocking(AsyncCounter.hits)
     value = _blocking(AsyncCounter.value)
 
 

@@ -37,7 +37,7 @@ _ANSWER_MARGIN_MAX = 0.5
 _LOOKUP_TIMEOUT = 3.0
 _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
 # The methods for which nodes of an earlier release cause `NotUpgraded`.
-_RECENT = {KV + "ApplyAndView", KV + "ApplyIf", KV + "Touch", KV + "PutKeepingTtl"}
+_RECENT = {KV + "ApplyAndView", KV + "ApplyIf", KV + "ApplyKeepingTtl", KV + "Touch", KV + "PutKeepingTtl"}
 # A write that has had no effect gets a new id when its own is this many seconds old: before its first attempt, and
 # before a later one.
 _FIRST_ID_AGE_MAX = 0.002

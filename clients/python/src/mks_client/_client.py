@@ -487,6 +487,7 @@ class AsyncClient:
         operation: Data,
         *,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
         if_absent: bool = False,
         if_present: bool = False,
         if_revision: int | None = None,
@@ -494,10 +495,14 @@ class AsyncClient:
     ) -> Written:
         """Applies an operation of the keyspace's data type, such as `add 3`. It counts once, also if it is retried.
 
-        The conditions are those of `put`, and need a linearizable keyspace.
+        With `keep_ttl`, a TTL applies only to a new value. The conditions are those of `put`, and need a linearizable
+        keyspace.
         """
         condition = to_condition(if_absent, if_present, if_revision)
-        return await _data_types.apply(self._scope, self._scope.key(key), operation, ttl, request_id, condition)
+        done = await _data_types.apply(
+            self._scope, self._scope.key(key), operation, ttl, request_id, condition=condition, keep_ttl=keep_ttl
+        )
+        return _data_types.written_of(done)
 
     async def apply_and_view(
         self,
@@ -506,6 +511,7 @@ class AsyncClient:
         question: Data = b"",
         *,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
         request_id: UUID | None = None,
     ) -> bytes:
         """Applies an operation, and answers a question about the value right after it, by default for all of it.
@@ -513,11 +519,16 @@ class AsyncClient:
         In a linearizable keyspace the answer is exact, and may have up to 64 bytes. Elsewhere it may lack concurrent
         operations.
         """
-        return await _data_types.apply_and_view(self._scope, self._scope.key(key), operation, question, ttl, request_id)
+        asked = to_bytes(question, "a question")
+        done = await _data_types.apply(
+            self._scope, self._scope.key(key), operation, ttl, request_id, question=asked, keep_ttl=keep_ttl
+        )
+        return done.answer
 
     async def view(self, key: Key, question: Data = b"") -> bytes | None:
         """Asks the keyspace's data type about a value, by default for all of it. None: the key is absent."""
-        return await _data_types.view(self._scope, self._scope.key(key), question)
+        viewed = await _data_types.view(self._scope, self._scope.key(key), question)
+        return None if viewed is None else viewed.answer
 
     def counter(self, key: Key) -> AsyncCounter:
         """The `pn-counter` or `g-counter` at a key."""

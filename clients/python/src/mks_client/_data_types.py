@@ -5,16 +5,14 @@ import operator
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 from uuid import UUID
-
-from google.protobuf.message import Message
 
 from . import _type_check, errors
 from ._arguments import Data, Duration, checked, to_bytes, to_condition, ttl_ms
 from ._calls import Call, Repeat, Scope, write_key
 from ._proto import kv
-from ._records import Written
+from ._records import Hits, Written, expiry_of
 from ._transport.runtime import KV
 
 
@@ -24,35 +22,36 @@ async def apply(
     operation: Data,
     ttl: Duration | None,
     request_id: UUID | None,
+    *,
     condition: kv.Condition | None = None,
-) -> Written:
+    question: bytes | None = None,
+    keep_ttl: bool = False,
+) -> kv.ApplyResponse:
+    """Applies an operation with the oldest call that has all its options."""
     options = scope.write_options(request_id, ttl_ms(ttl))
-    request = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
-    method, sent, options = "Apply", cast(Message, request), request.options
-    if condition is not None:
-        conditional = kv.ApplyIfRequest(apply=request, condition=condition)
-        method, sent, options = "ApplyIf", conditional, conditional.apply.options
+    change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
+    request: kv.ApplyRequest | kv.ApplyAndViewRequest | kv.ApplyIfRequest | kv.ApplyKeepingTtlRequest
+    if keep_ttl:
+        method, request = "ApplyKeepingTtl", kv.ApplyKeepingTtlRequest(apply=change, condition=condition, question=question)
+    elif condition is not None:
+        method, request = "ApplyIf", kv.ApplyIfRequest(apply=change, condition=condition, question=question)
+    elif question is not None:
+        method, request = "ApplyAndView", kv.ApplyAndViewRequest(apply=change, question=question)
+    else:
+        method, request = "Apply", change
+    options = request.options if isinstance(request, kv.ApplyRequest) else request.apply.options
     async with scope.turn(options):
-        done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, sent, options, Repeat.ONCE, key))
+        done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, request, options, Repeat.ONCE, key))
         scope.keep_token(done.session)
+    return done
+
+
+def written_of(done: kv.ApplyResponse) -> Written:
     reply = done.reply if done.HasField("reply") else None
     return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
 
 
-async def apply_and_view(
-    scope: Scope, key: kv.Key, operation: Data, question: Data, ttl: Duration | None, request_id: UUID | None
-) -> bytes:
-    options = scope.write_options(request_id, ttl_ms(ttl))
-    change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
-    request = kv.ApplyAndViewRequest(apply=change, question=to_bytes(question, "a question"))
-    async with scope.turn(request.apply.options):
-        answer = await write_key(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key)
-        done = kv.ApplyResponse.FromString(answer)
-        scope.keep_token(done.session)
-    return done.answer
-
-
-async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
+async def view(scope: Scope, key: kv.Key, question: Data) -> kv.ViewResponse | None:
     request = kv.ViewRequest(key=key, question=to_bytes(question, "a question"), options=scope.read_options())
     async with scope.turn(request.options):
         call = Call(scope, KV + "View", request, request.options, Repeat.READ, key)
@@ -62,7 +61,7 @@ async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
             scope.keep_token(call.absence.session)
             return None
         scope.keep_token(viewed.session)
-    return viewed.answer
+    return viewed
 
 
 class _Value:
@@ -89,11 +88,12 @@ class _Value:
         self, operation: str, ttl: Duration | None, request_id: UUID | None, condition: kv.Condition | None = None
     ) -> None:
         async with self._checked(request_id) as scope:
-            await apply(scope, self._key, operation, ttl, request_id, condition)
+            await apply(scope, self._key, operation, ttl, request_id, condition=condition)
 
     async def _view(self, question: str = "") -> bytes | None:
         async with self._checked() as scope:
-            return await view(scope, self._key, question)
+            viewed = await view(scope, self._key, question)
+        return None if viewed is None else viewed.answer
 
 
 def _addition(amount: int) -> str:
@@ -117,7 +117,22 @@ class AsyncCounter(_Value):
         """
         operation = _addition(amount)
         async with self._checked(request_id) as scope:
-            return int(await apply_and_view(scope, self._key, operation, b"", ttl, request_id))
+            return int((await apply(scope, self._key, operation, ttl, request_id, question=b"")).answer)
+
+    async def hit(self, window: Duration, amount: int = 1, *, request_id: UUID | None = None) -> Hits:
+        """Like `add_and_get`, for a rate limit: the counter expires when `window` has passed since its first hit."""
+        operation = _addition(amount)
+        if window is None:
+            raise TypeError("a hit needs a window, such as 60 for a minute")
+        async with self._checked(request_id) as scope:
+            done = await apply(scope, self._key, operation, window, request_id, question=b"", keep_ttl=True)
+        return Hits(int(done.answer), expiry_of(done.expires_ms))
+
+    async def hits(self) -> Hits:
+        """The value of the counter, and when it expires."""
+        async with self._checked() as scope:
+            viewed = await view(scope, self._key, b"")
+        return Hits(0, None) if viewed is None else Hits(int(viewed.answer), expiry_of(viewed.expires_ms))
 
     async def value(self) -> int:
         """The sum of all additions. Zero if the key is absent."""

@@ -23,6 +23,15 @@ class Version:
 
 
 @dataclass(frozen=True, slots=True)
+class Hits:
+    """The value of a counter, and the end of its window."""
+
+    count: int
+    expires: datetime | None
+    """None if the counter is absent, or does not expire."""
+
+
+@dataclass(frozen=True, slots=True)
 class Record:
     """A key as a read found it. The record is false if the key is absent."""
 
@@ -98,9 +107,12 @@ def context_bytes(context: Context | None) -> bytes | None:
     return context.context if isinstance(context, Record | Written) else context
 
 
+def expiry_of(expires_ms: int) -> datetime | None:
+    return _UNIX_EPOCH + timedelta(milliseconds=min(expires_ms, _LATEST_MS)) if expires_ms else None
+
+
 def _version(version: kv.Version) -> Version:
-    expires = _UNIX_EPOCH + timedelta(milliseconds=min(version.expires_ms, _LATEST_MS)) if version.expires_ms else None
-    return Version(version.value, version.written, expires, version.revision)
+    return Version(version.value, version.written, expiry_of(version.expires_ms), version.revision)
 
 
 def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:

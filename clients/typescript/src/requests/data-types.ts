@@ -1,8 +1,8 @@
 // A class for each built-in data type.
 
-import { check } from "../arguments.js";
-import { quoted } from "../entries.js";
-import type { CallOptions } from "../options.js";
+import { check, checkOptions } from "../arguments.js";
+import { expiryOf, quoted } from "../entries.js";
+import { type CallOptions, WRITE, type WriteOptions } from "../options.js";
 import { fromJson, toJson } from "./json.js";
 import type { OperationOptions, TypedValue } from "./operations.js";
 
@@ -10,8 +10,19 @@ abstract class BuiltIn {
   constructor(protected readonly typed: TypedValue) {}
 
   protected async ask(question: string, options: CallOptions | undefined): Promise<string | undefined> {
-    return (await this.typed.view(question, options))?.toString() || undefined;
+    return (await this.typed.view(question, options))?.answer.toString() || undefined;
   }
+}
+
+/** The value of a counter, and the end of its window. */
+export interface Hits {
+  readonly count: number;
+  /** Undefined if the counter is absent, or does not expire. */
+  readonly expires: Date | undefined;
+}
+
+function hitsOf({ answer, expiresMs }: { answer: Buffer; expiresMs: bigint }): Hits {
+  return { count: Number(answer.toString()), expires: expiryOf(expiresMs) };
 }
 
 /** A counter in a keyspace of the type `pn-counter` or `g-counter`. */
@@ -26,7 +37,20 @@ export class Counter extends BuiltIn {
    * Elsewhere two callers can get the same value.
    */
   async addAndGet(amount: number | bigint = 1, options?: OperationOptions): Promise<bigint> {
-    return BigInt((await this.typed.applyAndView(addition(amount), "", options)).toString());
+    return BigInt((await this.typed.applyAndView(addition(amount), "", options)).answer.toString());
+  }
+
+  /** Like `addAndGet`, for a rate limit: the counter expires when `windowMs` have passed since its first hit. */
+  async hit(windowMs: number, amount: number | bigint = 1, options?: WriteOptions): Promise<Hits> {
+    if (windowMs === undefined) throw new TypeError("a hit needs a window, such as 60_000 for a minute");
+    checkOptions(options ?? {}, WRITE);
+    return hitsOf(await this.typed.applyAndView(addition(amount), "", { ...options, ttlMs: windowMs, keepTtl: true }));
+  }
+
+  /** The value of the counter, and when it expires. */
+  async hits(options?: CallOptions): Promise<Hits> {
+    const viewed = await this.typed.view("", options);
+    return viewed ? hitsOf(viewed) : { count: 0, expires: undefined };
   }
 
   /** The sum of all additions. Zero if the key is absent. */

@@ -22,7 +22,7 @@ import { send } from "./call.js";
 import { readOptions, type Scope, writeOptions } from "./scope.js";
 
 export interface KeepTtl extends Ttl {
-  /** The new value expires when the old one would have. Another lifetime then applies only if the key is absent. */
+  /** The key keeps its expiry. Another lifetime then applies only if the key is absent. */
   keepTtl?: boolean | undefined;
 }
 

@@ -9,22 +9,21 @@ import {
   CALL,
   type CallOptions,
   type PutBasis,
-  TTL,
-  type Ttl,
   toCondition,
   WRITE,
   type WriteOptions,
 } from "../options.js";
 import { Kv } from "../transport/methods.js";
 import { type Plan, send } from "./call.js";
+import { KEEP_TTL, type KeepTtl } from "./keys.js";
 import { ownError, readOptions, type Scope, withSignal, writeOptions } from "./scope.js";
 import type { TypeCheck } from "./type-check.js";
 
 /** A lifetime applies to the whole value. Conditions need a linearizable keyspace. */
-export interface OperationOptions extends WriteOptions, Ttl, Omit<PutBasis, "context"> {}
+export interface OperationOptions extends WriteOptions, KeepTtl, Omit<PutBasis, "context"> {}
 
 const { ifPresent, ifRevision } = BASIS;
-const OPERATION: Checks<OperationOptions> = { ...TTL, ifAbsent: check.boolean, ifPresent, ifRevision, ...WRITE };
+const OPERATION: Checks<OperationOptions> = { ...KEEP_TTL, ifAbsent: check.boolean, ifPresent, ifRevision, ...WRITE };
 
 /** The value of one key in the keyspace of a data type. */
 export class TypedValue {
@@ -44,31 +43,32 @@ export class TypedValue {
   async apply(operation: Data, given: OperationOptions = {}): Promise<Applied> {
     const request = this.#operation(operation, given);
     const plan = { method: Kv.apply, request, repeat: "deduplicated", options: request.options } as const;
-    const { written, acks, hints, revision, reply } = await (this.#applyIf(request, given) ?? this.#send(plan, given));
+    const { written, acks, hints, revision, reply } = await (this.#applyWithOptions(request, given) ?? this.#send(plan, given));
     return withJson({ written, acks, hints, revision, reply });
   }
 
-  async applyAndView(operation: Data, question: Data, given: OperationOptions = {}): Promise<Buffer> {
+  async applyAndView(operation: Data, question: Data, given: OperationOptions = {}): Promise<kv.ApplyResponse> {
     const apply = this.#operation(operation, given);
     const request = { apply, question: toBytes(question, "a question") };
     const plan = { method: Kv.applyAndView, request, repeat: "deduplicated", options: apply.options } as const;
-    return (await (this.#applyIf(apply, given, request.question) ?? this.#send(plan, given))).answer;
+    return this.#applyWithOptions(apply, given, request.question) ?? this.#send(plan, given);
   }
 
-  async view(question: Data, given: CallOptions = {}): Promise<Buffer | undefined> {
+  async view(question: Data, given: CallOptions = {}): Promise<kv.ViewResponse | undefined> {
     checkOptions(given, CALL);
     const options = readOptions(this.#scope);
     const request = { key: this.#key, question: toBytes(question, "a question"), options };
     const plan = { method: Kv.view, request, repeat: "read", options, absent: () => undefined } as const;
-    return (await this.#send(plan, given))?.answer;
+    return this.#send(plan, given);
   }
 
-  /** Undefined if the operation has no condition. */
-  #applyIf(apply: kv.ApplyRequest, given: OperationOptions, question?: Buffer): Promise<kv.ApplyResponse> | undefined {
+  /** Undefined if the operation has no condition, and does not keep the lifetime. */
+  #applyWithOptions(apply: kv.ApplyRequest, given: OperationOptions, question?: Buffer): Promise<kv.ApplyResponse> | undefined {
     const condition = toCondition(given);
     const request = { apply, condition, question };
-    const plan = { method: Kv.applyIf, request, repeat: "deduplicated", options: apply.options } as const;
-    return condition && this.#send(plan, given);
+    const method = given.keepTtl ? Kv.applyKeepingTtl : Kv.applyIf;
+    const plan = { method, request, repeat: "deduplicated", options: apply.options } as const;
+    return condition || given.keepTtl ? this.#send(plan, given) : undefined;
   }
 
   #operation(operation: Data, given: OperationOptions): kv.ApplyRequest {

@@ -63,6 +63,10 @@ export const Kv = {
     isNew: true,
   }),
   applyIf: ofKv("ApplyIf", kv.ApplyIfRequest, kv.ApplyResponse, { session: [15, "applied"], isNew: true }),
+  applyKeepingTtl: ofKv("ApplyKeepingTtl", kv.ApplyKeepingTtlRequest, kv.ApplyResponse, {
+    session: [16, "applied"],
+    isNew: true,
+  }),
   touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"], isNew: true }),
   putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, {
     session: [14, "written"],

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use mks_client::v1::{
-    ApplyRequest, GetResponse, Key, KeyspaceDefinition, PutIfRequest, PutRequest, RangeRequest, Scope, ViewRequest,
-    WatchRequest, WriteOptions,
+    ApplyKeepingTtlRequest, ApplyRequest, GetResponse, Key, KeyspaceDefinition, PutIfRequest, PutRequest, RangeRequest,
+    Scope, ViewRequest, WatchRequest, WriteOptions,
 };
 use mks_client::{
     Client, Error, Lock, Watch, delete_request, get_request, if_absent, if_revision, put_request, touch_request,
@@ -152,6 +152,12 @@ async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
             client.apply(ApplyRequest { key: Some(key), operation, options: None }).await.map(drop)?.into()
         }
         "add_and_get" => client.add_and_get(key, request.text("amount").parse().unwrap()).await?.to_string().into(),
+        "hit" => {
+            let options = Some(WriteOptions { ttl_ms: request.0["ttl_ms"].as_u64(), ..Default::default() });
+            let apply = Some(ApplyRequest { key: Some(key), operation: "add 1".into(), options });
+            let hit = ApplyKeepingTtlRequest { apply, condition: None, question: Some("".into()) };
+            String::from_utf8_lossy(&client.apply_keeping_ttl(hit).await?.answer).into()
+        }
         "count" => {
             let viewed = client.view(ViewRequest { key: Some(key), ..Default::default() }).await?;
             viewed.as_ref().map_or("0", |viewed| str::from_utf8(&viewed.answer).unwrap()).into()

@@ -28,6 +28,7 @@ _FIELDS = {
     KV + "Apply": "apply",
     KV + "ApplyAndView": "apply_and_view",
     KV + "ApplyIf": "apply_if",
+    KV + "ApplyKeepingTtl": "apply_keeping_ttl",
     KV + "View": "view",
     KV + "Range": "range",
 }

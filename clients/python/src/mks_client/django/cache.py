@@ -3,7 +3,6 @@
 `LOCATION` may hold the addresses, and `OPTIONS` further arguments of `Client`. By default the keyspace is `cache`.
 """
 
-import itertools
 import pickle
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -12,11 +11,9 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from .. import errors
+from .._adapters import delete_all, shared_client
 from .._arguments import NEVER
 from .._blocking import Client
-from ._clients import shared_client
-
-_DELETES_AT_ONCE = 1000
 
 
 def _pickled(value: object) -> bytes:
@@ -110,6 +107,4 @@ class MksCache(BaseCache):
 
     def clear(self) -> None:
         """Deletes all keys of the keyspace."""
-        keys = ((record.key, record.sort_key) for record in self._client.scan(values=False))
-        while page := list(itertools.islice(keys, _DELETES_AT_ONCE)):
-            self._client.delete_many(page)
+        delete_all(self._client)

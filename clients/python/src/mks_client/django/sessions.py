@@ -10,8 +10,8 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 
 from .. import errors
+from .._adapters import shared_client
 from .._blocking import Client
-from ._clients import shared_client
 
 
 def _client() -> Client:

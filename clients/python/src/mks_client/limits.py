@@ -1,0 +1,61 @@
+"""A storage for `limits`, and so for Flask-Limiter and SlowAPI. Importing this module registers the scheme `mks://`.
+
+The URI is `mks://ADDRESSES/KEYSPACE`, by default with `MKS_ADDR` and the keyspace `limits`. Options of the storage are
+arguments of `Client`. The keyspace must be linearizable, and have the data type `pn-counter`.
+"""
+
+import time
+from typing import Any
+
+from limits.errors import ConfigurationError
+from limits.storage import Storage
+
+from . import errors
+from ._adapters import delete_all, shared_client
+from ._blocking import Client
+
+
+class MksStorage(Storage):
+    """Counts hits in fixed windows. A window begins with its first hit."""
+
+    STORAGE_SCHEME = ["mks"]
+
+    def __init__(self, uri: str | None = None, wrap_exceptions: bool = False, **options: Any) -> None:
+        super().__init__(uri, wrap_exceptions)
+        place = (uri or "").partition("://")[2]
+        if "?" in place or "@" in place:
+            raise ConfigurationError("the URI is mks://ADDRESSES/KEYSPACE; pass `tls` and `token` as storage options")
+        addresses, _, keyspace = place.partition("/")
+        self._arguments = {"addresses": addresses or None, "keyspace": keyspace.strip("/") or "limits", **options}
+
+    @property
+    def _client(self) -> Client:
+        return shared_client(**self._arguments)
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return errors.Error
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return self._client.counter(key).hit(expiry, amount).count
+
+    def get(self, key: str) -> int:
+        return self._client.counter(key).value()
+
+    def get_expiry(self, key: str) -> float:
+        expires = self._client.counter(key).hits().expires
+        return expires.timestamp() if expires else time.time()
+
+    def check(self) -> bool:
+        try:
+            self._client.counter("check").value()
+        except errors.Error:
+            return False
+        return True
+
+    def reset(self) -> int:
+        """Deletes all keys of the keyspace."""
+        return delete_all(self._client)
+
+    def clear(self, key: str) -> None:
+        self._client.delete(key)

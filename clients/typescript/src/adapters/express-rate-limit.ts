@@ -1,0 +1,67 @@
+import "../bundles.js";
+
+import { Client, type Hits } from "../index.js";
+import { clear } from "./clear.js";
+import { held } from "./conditions.js";
+
+export interface MksRateLimitStoreOptions {
+  /** A client of a linearizable keyspace of the type `pn-counter`. Default: the keyspace `limits` at `MKS_ADDR`. */
+  client?: Client | undefined;
+  /** Begins each key. Limiters with the same prefix share their counters. Default: `rl:`. */
+  prefix?: string | undefined;
+}
+
+interface RateLimitInfo {
+  totalHits: number;
+  resetTime: Date | undefined;
+}
+
+function infoOf({ count, expires }: Hits): RateLimitInfo {
+  return { totalHits: count, resetTime: expires };
+}
+
+/** A store for express-rate-limit. A window begins with its first hit. */
+export class MksRateLimitStore {
+  readonly prefix: string;
+  readonly #client: Client;
+  readonly #ownsClient: boolean;
+  #windowMs = 60_000;
+
+  constructor({ client, prefix = "rl:" }: MksRateLimitStoreOptions = {}) {
+    this.prefix = prefix;
+    this.#client = client ?? new Client(undefined, { keyspace: "limits" });
+    this.#ownsClient = client === undefined;
+  }
+
+  init({ windowMs }: { windowMs: number }): void {
+    this.#windowMs = windowMs;
+  }
+
+  async get(key: string): Promise<RateLimitInfo | undefined> {
+    const hits = await this.#client.counter(this.prefix + key).hits();
+    return hits.expires && infoOf(hits);
+  }
+
+  async increment(key: string): Promise<RateLimitInfo> {
+    return infoOf(await this.#client.counter(this.prefix + key).hit(this.#windowMs));
+  }
+
+  /** Takes a hit back, unless its window has ended. */
+  async decrement(key: string): Promise<void> {
+    await held(this.#client.counter(this.prefix + key).add(-1, { keepTtl: true, ifPresent: true }));
+  }
+
+  async resetKey(key: string): Promise<void> {
+    await this.#client.delete(this.prefix + key);
+  }
+
+  /** Deletes all keys with the prefix. */
+  async resetAll(): Promise<void> {
+    await clear(this.#client, this.prefix);
+  }
+
+  /** Closes the client, unless the caller has passed it. */
+  shutdown(): void {
+    if (this.#ownsClient) this.#client.close();
+  }
+}
