@@ -2,15 +2,43 @@
 # The commands of ./dev for packages and containers. ./dev sources this file.
 # shellcheck disable=SC2154
 
+cargo_about_version=0.9.3
+
+release_libraries() {
+  need_basics; need_rust; need_python
+  mkdir -p dist
+  package_crates
+  cp "$CARGO_TARGET_DIR"/package/mks-*-"$(workspace_version)".crate dist
+  install_python_client "$python_client_venv"
+  (cd clients/python && "$python_client_venv/bin/hatchling" build --directory "$root/dist")
+  install_typescript_client
+  cp "$typescript_project/mks-client.tgz" "dist/mks-client-$(workspace_version).tgz"
+  deploy/checksums dist
+}
+
+workspace_version() { sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml; }
+
+# Packs the crates that can be published, and builds each from its package. The arguments go to cargo.
+package_crates() {
+  # shellcheck disable=SC2046
+  cargo package --locked --allow-dirty $(sed -n 's/^\(mks-[a-z-]*\) = .* version = .*/--package=\1/p' Cargo.toml) "$@"
+}
+
 cmd_release() {
+  local about
   case ${1:-} in
     '') ;;
+    --libraries) release_libraries; return ;;
     --rocksdb) rocksdb_from_source ;;
     *) die "release has no option $1; see ./dev help" ;;
   esac
   need_toolchain; need_package_tools
+  about=$(PATH="$PATH:$tools/bin" command -v cargo-about || compiled_tool cargo-about "$cargo_about_version" --features cli)
+  export NOTICES="$CARGO_TARGET_DIR/notices"
+  PATH="$PATH:$(dirname "$about")" deploy/notices >"$NOTICES"
   build_mks release
   deploy/package "$(built_in release)/mks" dist
+  deploy/check-archive dist/mks-"$(workspace_version)"-linux-*.tar.gz
   build_operator release
   deploy/package "$(built_in release)/mks-operator" dist image
 }

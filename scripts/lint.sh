@@ -92,7 +92,7 @@ cmd_lint() {
   rustfmt --edition 2024 --check examples/cart/resolver.rs examples/json-merge/lib.rs
   rustfmt --edition 2024 --check examples/yjs/src/lib.rs tests/cluster/tests/languages/sources/automerge/lib.rs
   step "shellcheck"
-  shellcheck -x dev .ci/run .github/as-root scripts/*.sh tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
+  shellcheck -x dev .ci/run .github/as-root scripts/*.sh tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,checksums,check-archive,commands.sh} deploy/debian/p* \
     deploy/kubernetes/{kube-local,commands.sh} examples/json-merge/measure.sh host/toolchain/src/wrapper.sh
   step "actionlint"
   run_actionlint
@@ -105,6 +105,8 @@ cmd_lint() {
   lint_go
   step "cargo deny"
   run_cargo_deny
+  step "cargo package"
+  package_crates --no-verify --quiet
   has_rocksdb || note "the code for RocksDB is not checked: that needs micromamba or ROCKSDB_LIB_DIR"
   step "clippy"
   bounded "$build_timeout" cargo clippy --locked --workspace --all-targets "${rocksdb_flags[@]}" -- -D warnings

@@ -190,8 +190,8 @@ prebuilt_tool() {
   PATH="$PATH:$tools/bin" command -v "$1" || { prefix=$(conda_package "$1" "$2") && echo "$prefix/bin/$1"; }
 }
 
-# Compiles the tool $1 in the version $2 from crates.io, and prints its path.
+# Compiles the tool $1 in the version $2 from crates.io, and prints its path. Further arguments go to cargo.
 compiled_tool() {
   note "compiling $1, which takes some minutes"
-  CARGO_TARGET_DIR="$tools/build" cargo install --locked --debug --root "$tools" "$1@$2" >&2 && echo "$tools/bin/$1"
+  CARGO_TARGET_DIR="$tools/build" cargo install --locked --debug --root "$tools" "$1@$2" "${@:3}" >&2 && echo "$tools/bin/$1"
 }

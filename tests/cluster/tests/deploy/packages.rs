@@ -32,6 +32,11 @@ fn the_debian_package_installs_a_user_and_a_config_and_removal_keeps_the_data() 
 }
 
 #[test]
+fn the_archive_runs_the_demo_and_a_lock_ends_its_command_without_proc() {
+    isolated("archive", &["strip"], &[]);
+}
+
+#[test]
 fn the_unit_is_hardened_and_both_engines_work_within_its_limits() {
     let engines: &[&str] = if lacks_rocksdb("unit with RocksDB") { &["fjall"] } else { &["fjall", "rocksdb"] };
     isolated("unit", &["systemd-analyze", "strace"], engines);

@@ -1,0 +1,106 @@
+# A tag such as v0.4.0 builds all packages, and attaches them to a draft of a release. No registry gets them.
+# A run by hand only keeps them as artifacts.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - if: github.ref_type == 'tag'
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "::error::Cargo.toml has the version $version"; exit 1; }
+
+  linux:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        # A binary needs the glibc of the system that has built it.
+        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: GLIBC_OLDEST=2.35 ./dev release --rocksdb
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.runner }}
+          path: dist/mks*
+          if-no-files-found: error
+
+  macos:
+    needs: version
+    runs-on: macos-15
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: cargo build --locked --release
+      - run: |
+          brew install coreutils gnu-tar
+          PATH="$(brew --prefix coreutils)/libexec/gnubin:$(brew --prefix gnu-tar)/libexec/gnubin:$PATH"
+          cargo install --locked --debug --features cli "cargo-about@$(sed -n 's/^cargo_about_version=//p' deploy/commands.sh)"
+          deploy/notices >target/notices
+          NOTICES=target/notices deploy/package target/release/mks dist tar
+      - run: deploy/check-archive dist/mks-*.tar.gz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: macos
+          path: dist/mks*
+          if-no-files-found: error
+
+  libraries:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: ./dev release --libraries
+      - uses: actions/upload-artifact@v4
+        with:
+          name: libraries
+          path: dist/mks*
+          if-no-files-found: error
+
+  draft:
+    if: github.ref_type == 'tag'
+    needs: [linux, macos, libraries]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - run: deploy/checksums dist
+      - env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          awk -v version="${GITHUB_REF_NAME#v}" '/^## / { is_wanted = $2 == version; next } is_wanted' CHANGELOG.md >notes.md
+          gh release create "$GITHUB_REF_NAME" dist/* --draft --verify-tag --notes-file notes.md
