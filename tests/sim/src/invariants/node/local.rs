@@ -52,7 +52,9 @@ impl Invariant for LocalService {
         let region = sim.plan.region_of(node);
         let is_local = request.reach == Reach::Named(region) && regions.witness != Some(region);
         let is_patient = request.deadline_ms.is_none_or(|ms| ms * MS > regions.delay_us);
-        if is_local && is_patient && request.quorum.is_none() && !request.retried && sim.phase == Phase::Safety {
+        let is_plain = request.quorum.is_none() && !request.retried && sim.phase == Phase::Safety;
+        // The region must be fit at both ends of the request, because an admission may come after its owners' refusals.
+        if is_local && is_patient && is_plain && self.is_fit(sim, region, sim.now_us) {
             self.began_us.insert(*ticket, sim.now_us);
         }
         Ok(())
