@@ -145,6 +145,8 @@ fn the_printed_commands_cut_two_regions_apart_and_show_the_merge() {
         assert_eq!(mks_at(address, &["put", "greeting", address]).status, 0);
         wait_until("the node reports the cut", || mks_at(address, &["--json", "doctor"]).text().contains("REGION_CUT"));
     }
+    let create = ["keyspace", "create", "during-cut", "--if-not-exists"];
+    wait_until("eu and the witness are a majority", || mks_at(eu, &create).status == 0);
     assert_eq!([5, 6].map(printed), [r#"{"item":"tea","paid":true}"#, r#"{"item":"tea","size":"XL"}"#]);
 
     printed(7);

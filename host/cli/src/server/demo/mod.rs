@@ -134,7 +134,7 @@ async fn prepare(nodes: &[Client], args: DemoArgs, deadline: Instant) -> anyhow:
     wait_until_ready(nodes, args.samples().len(), deadline).await
 }
 
-/// Waits until each node serves, is connected to the others, and knows this number of keyspaces.
+/// Waits until each node serves, is connected to the other voters, and knows this number of keyspaces.
 async fn wait_until_ready(nodes: &[Client], keyspaces: usize, deadline: Instant) -> anyhow::Result<()> {
     for (id, node) in (1..).zip(nodes) {
         wait_for(id, deadline, async || check_ready(node, keyspaces).await).await?;
@@ -154,8 +154,10 @@ async fn wait_for(id: usize, deadline: Instant, step: impl AsyncFn() -> anyhow::
 async fn check_ready(node: &Client, keyspaces: usize) -> anyhow::Result<()> {
     let status = node.status().await?;
     ensure!(status.ready, status.not_ready);
-    for member in node.members().await?.iter().filter(|member| member.node != status.node) {
-        ensure!(member.alive && member.linked, "it can't reach node {}", member.node);
+    for member in node.members().await? {
+        ensure!(member.node == status.node || member.alive && member.linked, "it can't reach node {}", member.node);
+        // Until all three vote, the loss of one node can stop the epoch log.
+        ensure!(member.voter, "node {} is no voter yet", member.node);
     }
     ensure!(node.list_keyspaces().await?.len() >= keyspaces, "it lacks a keyspace");
     Ok(())
