@@ -3,11 +3,11 @@
 //! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type and
 //! its validator. It touches no store: the result takes effect only when a majority of the owners accept it.
 
+mod kept_answer;
+
 use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
-use crate::model::trail::{
-    ANSWER_BYTES_MAX, Arrival, Attempt, QUESTION_HASH_BYTES, RETRY_WINDOW_MS, Trail, TrailEntry,
-};
+use crate::model::trail::{Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError, validate_state};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
@@ -15,7 +15,6 @@ use crate::protocol::operation::Condition;
 use alloc::format;
 use alloc::sync::Arc;
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// What a round needs to call the data type of its key, and the validators of its commands.
 #[derive(Clone, Copy)]
@@ -60,11 +59,6 @@ pub fn decide(draft: &Draft, plugins: Option<TypePlugins<'_>>) -> Decision {
     let results = draft.commands.iter().zip(revisions).map(|(command, at)| register.run(command, Hlc(at))).collect();
     let trail = core::mem::take(&mut register.trail);
     Decision { version: register.version(trail), is_change: register.is_change, results }
-}
-
-/// Identifies the question of a command, so that a retry never gets the answer to another one.
-fn question_hash(command: &Command) -> Option<[u8; QUESTION_HASH_BYTES]> {
-    command.question.as_ref().map(|question| (xxh3_64(question) as u32).to_le_bytes())
 }
 
 impl<'a> Register<'a> {
@@ -147,8 +141,8 @@ impl<'a> Register<'a> {
         if is_applied || is_rejected && may_have_copy {
             let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
             self.trail.push(entry, self.draft.trail_writes_max);
-            if let (Decided::Applied { answer: Some(answer), .. }, Some(asked)) = (&result, question_hash(command)) {
-                self.trail.keep_answer(command.id, [&asked[..], answer].concat().into());
+            if let Decided::Applied { answer: Some(answer), expires_ms, .. } = &result {
+                self.trail.keep_answer(command.id, kept_answer::encode(command, answer, *expires_ms));
             }
             self.is_change = true;
         }
@@ -168,9 +162,10 @@ impl<'a> Register<'a> {
     /// Gives a retry the outcome of its earlier attempt.
     fn repeat_outcome(&self, command: &Command, earlier: TrailEntry) -> Decided {
         if earlier.is_applied {
-            let kept = self.trail.answer(earlier.id).zip(question_hash(command));
-            let answer = kept.and_then(|(kept, asked)| kept.starts_with(&asked).then(|| kept.slice(asked.len()..)));
-            return Decided::Applied { revision: earlier.revision, reply: None, answer, expires_ms: self.expires_ms };
+            let kept = self.trail.answer(earlier.id).and_then(|kept| kept_answer::decode(command, kept));
+            let (answer, expires_ms) = kept.unzip();
+            let expires_ms = expires_ms.flatten().unwrap_or(self.expires_ms);
+            return Decided::Applied { revision: earlier.revision, reply: None, answer, expires_ms };
         }
         match command.condition {
             Some(condition) if !condition.holds(self.revision()) => self.condition_failed(),
@@ -238,9 +233,10 @@ impl<'a> Register<'a> {
         let asked = self.plugins.zip(command.question.as_ref());
         let answer = asked.map(|(plugins, question)| plugins.view(value.as_ref(), question)).transpose()?;
         let bytes = answer.as_ref().map_or(0, Bytes::len);
-        if bytes > ANSWER_BYTES_MAX {
+        let bytes_max = kept_answer::bytes_max(command);
+        if bytes > bytes_max {
             return Err(TypeError::Refused(format!(
-                "the answer has {bytes} bytes, but a linearizable key keeps at most {ANSWER_BYTES_MAX} for a retry. \
+                "the answer has {bytes} bytes, but a linearizable key keeps at most {bytes_max} for a retry. \
                  Ask for less, or apply the operation and view the value in two requests"
             )));
         }

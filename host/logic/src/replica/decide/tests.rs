@@ -1,6 +1,7 @@
 use super::*;
 use crate::model::id::Epoch;
 use crate::model::record::{FORMAT_ATTEMPTS, FORMAT_TRAIL, Record};
+use crate::model::trail::ANSWER_BYTES_MAX;
 use crate::model::trail::TRAIL_MAX;
 use crate::protocol::message::Purged;
 use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
@@ -252,6 +253,27 @@ fn a_retry_gets_the_answer_of_the_attempt_that_was_applied() {
     let deleted = history.round([command(2, Action::Delete)]).version;
     history.0.base = Record::decode(&Record::of(deleted).encode()).unwrap().into_versions().pop();
     assert_eq!(history.run(retry(asking(1, "a"))), Decided::Applied { revision, reply: None, answer, expires_ms: 0 });
+}
+
+#[test]
+fn a_retry_gets_the_expiry_of_the_window_in_which_it_has_counted() {
+    let hit = |id, ttl_ms| Command { keeps_expiry: true, expires_ms: NOW_MS + ttl_ms, ..asking(id, "a") };
+    let mut history = History::new();
+    history.run(hit(1, 10));
+    let Decided::Applied { revision, answer, expires_ms, .. } = history.run(hit(2, 20)) else { panic!("refused") };
+    assert_eq!(expires_ms, NOW_MS + 10);
+    history.round([command(3, Action::Delete), hit(4, 30)]);
+    assert_eq!(history.run(retry(hit(2, 40))), Decided::Applied { revision, reply: None, answer, expires_ms });
+}
+
+#[test]
+fn the_stored_form_of_an_answer_stays_readable() {
+    let plain = asking(1, "a");
+    let in_window = Command { keeps_expiry: true, expires_ms: 9, ..plain.clone() };
+    assert_eq!(kept_answer::decode(&plain, Bytes::from_static(b"\xc2\x94\xd3\x387")), Some(("7".into(), None)));
+    let stored = Bytes::from_static(b"\x03\x67\x6f\x82\x05\0\0\0\0\0\0\x007");
+    assert_eq!(kept_answer::decode(&in_window, stored.clone()), Some(("7".into(), Some(5))));
+    assert_eq!(kept_answer::decode(&plain, stored), None);
 }
 
 #[test]
