@@ -220,6 +220,8 @@ impl GuardedCommand {
             if Some(id) == self.groups.command {
                 self.status = Some(status);
                 self.groups.command = (!has_exited).then_some(id);
+                // The command may have left children in a group of its own. If there is none, the next list shows that.
+                self.groups.others.extend(has_exited.then_some(id));
             } else if has_exited && Some(id) == self.groups.guard {
                 self.groups.others.extend(self.groups.guard.take());
             }

@@ -40,6 +40,13 @@ async fn mks_lock_excludes_others_and_passes_on_signals_and_the_exit_code() {
     let cluster = cluster().await;
     assert_eq!(mks(&cluster, "lock job -- false").status, 1);
     assert_eq!(mks(&cluster, "lock job --no-wait -- no-such-program").status, 127);
+    // `timeout` starts a process group, and ends before that was seen.
+    let quick = ["lock", "job", "--", "timeout", "600", "sh", "-c", "sleep 600 & echo started $$ $!"];
+    let mut holder = Background::start(&cluster, "quick", &quick);
+    assert_eq!(holder.exit_code(&cluster).await, Some(0));
+    let ids =
+        holder.output().split_once("started").unwrap().1.split_whitespace().flat_map(str::parse).collect::<Vec<_>>();
+    wait_ended(&cluster, [ids[0], ids[1]]).await;
     for (signal, code) in [("TERM", 42), ("INT", 43)] {
         let (mut holder, token, processes) =
             start_holder(&cluster, "10m", "trap 'exit 42' TERM; trap 'exit 43' INT").await;
