@@ -178,6 +178,7 @@ async fn an_operation_can_set_the_lifetime_of_a_new_value_only() {
         }
         let viewed = json(format!("view ada --json -k {keyspace}"));
         assert_eq!((&viewed["answer"], &viewed["expires_ms"]), (&"4".into(), window_end));
+        assert_eq!(&json(format!("counter get ada --json -k {keyspace}"))["expires_ms"], window_end);
         let renewed = json(format!("counter add ada --ttl 7d --json -k {keyspace}"));
         assert!(renewed["expires_ms"].as_u64() > window_end.as_u64());
     }

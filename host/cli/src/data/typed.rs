@@ -253,8 +253,12 @@ pub(crate) async fn counter(client: &Client, command: &CounterCommand, output: &
         }
         CounterCommand::Get { key, read } => {
             COUNTER.check(client, key, read.deadline).await?;
-            let answer = value(client, key, read).await?;
-            print_count(answer.as_deref().unwrap_or(b"0"), json!({ "found": answer.is_some() }), output)
+            match client.view(view_request(key, read, String::new())).await? {
+                Some(ViewResponse { answer, expires_ms, .. }) => {
+                    print_count(&answer, with_expiry(json!({ "found": true }), expires_ms), output)
+                }
+                None => print_count(b"0", json!({ "found": false }), output),
+            }
         }
     }
 }
@@ -274,7 +278,8 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
         SetCommand::Rm(args) => ("remove", args),
         SetCommand::Members { key, read } => {
             SET.check(client, key, read.deadline).await?;
-            let answer = value(client, key, read).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
+            let viewed = client.view(view_request(key, read, String::new())).await?;
+            let answer = viewed.map_or(Bytes::from_static(b"[]"), |viewed| viewed.answer);
             let members: Vec<String> = serde_json::from_slice(&answer).map_err(|_| {
                 let text = String::from_utf8_lossy(&answer);
                 anyhow::anyhow!(
@@ -310,11 +315,6 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
 
 fn view_request(key: &KeyArgs, read: &ReadArgs, question: String) -> ViewRequest {
     ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) }
-}
-
-/// Asks the data type for the whole value. Returns `None` if the key is absent.
-async fn value(client: &Client, key: &KeyArgs, read: &ReadArgs) -> Result<Option<Bytes>, Failure> {
-    Ok(client.view(view_request(key, read, String::new())).await?.map(|ViewResponse { answer, .. }| answer))
 }
 
 fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
