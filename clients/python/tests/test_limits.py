@@ -61,3 +61,5 @@ def test_a_wrong_configuration_is_reported(cluster):
         storage.incr("k", 1)
     with pytest.raises(ConfigurationError, match="storage options"):
         storage_from_string("mks://127.0.0.1:7400/limits?token=1")
+    with pytest.raises(ConfigurationError, match="timeot"):
+        storage_from_string("mks://", timeot=1)

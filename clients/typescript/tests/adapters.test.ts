@@ -108,7 +108,17 @@ test("a limit admits exactly its number of a burst, and takes hits back only wit
   await store.decrement("ada");
   assert.equal(await store.get("ada"), undefined);
   assert.equal((await store.increment("ada")).totalHits, 1);
+  await Promise.all([1, 2, 3].map(() => store.decrement("ada")));
+  assert.equal((await store.increment("ada")).totalHits, 1, "late refunds don't raise the limit");
   assert.equal((await client.counter("other:ada").hits()).count, 1);
+});
+
+test("an adapter refuses options that it would ignore", async () => {
+  using client = await newKeyspace();
+  for (const Adapter of [MksStore, MksRateLimitStore, KeyvMks]) {
+    assert.throws(() => new Adapter({ keyspace: "other" } as never), /no option "keyspace"/);
+    assert.throws(() => new Adapter(client as never), /\{ client \}/);
+  }
 });
 
 test("Keyv keeps values until their TTL, and clears only its own namespace", async () => {

@@ -32,7 +32,10 @@ async def apply(
     change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
     request: kv.ApplyRequest | kv.ApplyAndViewRequest | kv.ApplyIfRequest | kv.ApplyKeepingTtlRequest
     if keep_ttl:
-        method, request = "ApplyKeepingTtl", kv.ApplyKeepingTtlRequest(apply=change, condition=condition, question=question)
+        method, request = (
+            "ApplyKeepingTtl",
+            kv.ApplyKeepingTtlRequest(apply=change, condition=condition, question=question),
+        )
     elif condition is not None:
         method, request = "ApplyIf", kv.ApplyIfRequest(apply=change, condition=condition, question=question)
     elif question is not None:

@@ -4,6 +4,7 @@ The URI is `mks://ADDRESSES/KEYSPACE`, by default with `MKS_ADDR` and the keyspa
 arguments of `Client`. The keyspace must be linearizable, and have the data type `pn-counter`.
 """
 
+import inspect
 import time
 from typing import Any
 
@@ -13,6 +14,10 @@ from limits.storage import Storage
 from . import errors
 from ._adapters import delete_all, shared_client
 from ._blocking import Client
+from ._client import AsyncClient
+
+# Enough for the failure of a node. The client's own default would let gunicorn kill a worker that waits twice.
+_TIMEOUT = 5.0
 
 
 class MksStorage(Storage):
@@ -26,7 +31,12 @@ class MksStorage(Storage):
         if "?" in place or "@" in place:
             raise ConfigurationError("the URI is mks://ADDRESSES/KEYSPACE; pass `tls` and `token` as storage options")
         addresses, _, keyspace = place.partition("/")
-        self._arguments = {"addresses": addresses or None, "keyspace": keyspace.strip("/") or "limits", **options}
+        defaults = {"addresses": addresses or None, "keyspace": keyspace.strip("/") or "limits", "timeout": _TIMEOUT}
+        self._arguments = defaults | options
+        try:
+            inspect.signature(AsyncClient).bind(**self._arguments)
+        except TypeError as error:
+            raise ConfigurationError(f"the storage options must be arguments of Client, but it {error}") from None
 
     @property
     def _client(self) -> Client:

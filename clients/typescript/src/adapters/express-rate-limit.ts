@@ -1,8 +1,12 @@
 import "../bundles.js";
 
-import { Client, type Hits } from "../index.js";
+import { must } from "../arguments.js";
+import { Client, errors, type Hits } from "../index.js";
 import { clear } from "./clear.js";
-import { held } from "./conditions.js";
+import { checkAdapterOptions } from "./options.js";
+
+/** Enough for the failure of a node. Every request of the application waits this long while the cluster is down. */
+const TIMEOUT_MS = 5_000;
 
 export interface MksRateLimitStoreOptions {
   /** A client of a linearizable keyspace of the type `pn-counter`. Default: the keyspace `limits` at `MKS_ADDR`. */
@@ -27,9 +31,11 @@ export class MksRateLimitStore {
   readonly #ownsClient: boolean;
   #windowMs = 60_000;
 
-  constructor({ client, prefix = "rl:" }: MksRateLimitStoreOptions = {}) {
+  constructor(options: MksRateLimitStoreOptions = {}) {
+    checkAdapterOptions(options, { prefix: must("a string", (value) => typeof value === "string") });
+    const { client, prefix = "rl:" } = options;
     this.prefix = prefix;
-    this.#client = client ?? new Client(undefined, { keyspace: "limits" });
+    this.#client = client ?? new Client(undefined, { keyspace: "limits", timeoutMs: TIMEOUT_MS });
     this.#ownsClient = client === undefined;
   }
 
@@ -46,9 +52,15 @@ export class MksRateLimitStore {
     return infoOf(await this.#client.counter(this.prefix + key).hit(this.#windowMs));
   }
 
-  /** Takes a hit back, unless its window has ended. */
+  /** Takes a hit back. If its window was replaced meanwhile, the new one must not start below zero. */
   async decrement(key: string): Promise<void> {
-    await held(this.#client.counter(this.prefix + key).add(-1, { keepTtl: true, ifPresent: true }));
+    const counter = this.#client.counter(this.prefix + key);
+    const inWindow = { keepTtl: true, ifPresent: true };
+    try {
+      if ((await counter.addAndGet(-1, inWindow)) < 0) await counter.add(1, inWindow);
+    } catch (error) {
+      if (!(error instanceof errors.ConditionFailed)) throw error;
+    }
   }
 
   async resetKey(key: string): Promise<void> {

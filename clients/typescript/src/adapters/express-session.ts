@@ -2,8 +2,10 @@ import "../bundles.js";
 
 import { type SessionData, Store } from "express-session";
 import { Client, type PutOptions } from "../index.js";
+import { TTL } from "../options.js";
 import { clear } from "./clear.js";
 import { held } from "./conditions.js";
+import { checkAdapterOptions } from "./options.js";
 
 type Callback<T> = (error: unknown, result?: T) => void;
 
@@ -31,10 +33,11 @@ export class MksStore extends Store {
   /** The session objects that have been in the store. */
   readonly #stored = new WeakSet<object>();
 
-  constructor({ client = new Client(undefined, { keyspace: "sessions" }), ttlMs = DAY_MS }: MksStoreOptions = {}) {
+  constructor(options: MksStoreOptions = {}) {
     super();
-    this.#client = client;
-    this.#ttlMs = ttlMs;
+    checkAdapterOptions(options, TTL);
+    this.#client = options.client ?? new Client(undefined, { keyspace: "sessions" });
+    this.#ttlMs = options.ttlMs ?? DAY_MS;
   }
 
   #lifetimeMs({ cookie }: SessionData): number {

@@ -4,6 +4,7 @@ import { EventEmitter } from "node:events";
 import { Client } from "../index.js";
 import { clear } from "./clear.js";
 import { held } from "./conditions.js";
+import { checkAdapterOptions } from "./options.js";
 
 export interface KeyvMksOptions {
   /** A client of a linearizable keyspace. Default: the keyspace `cache` at `MKS_ADDR`. */
@@ -19,8 +20,10 @@ export class KeyvMks extends EventEmitter {
   readonly #client: Client;
   readonly #ownsClient: boolean;
 
-  constructor({ client }: KeyvMksOptions = {}) {
+  constructor(options: KeyvMksOptions = {}) {
     super();
+    checkAdapterOptions(options, {});
+    const { client } = options;
     this.#client = client ?? new Client(undefined, { keyspace: "cache" });
     this.#ownsClient = client === undefined;
   }

@@ -4,15 +4,7 @@ import { type Checks, check, checkOptions, type Data, toBytes } from "../argumen
 import { type Applied, withJson } from "../entries.js";
 import { Forbidden, Restoring, UnknownKeyspace } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
-import {
-  BASIS,
-  CALL,
-  type CallOptions,
-  type PutBasis,
-  toCondition,
-  WRITE,
-  type WriteOptions,
-} from "../options.js";
+import { BASIS, CALL, type CallOptions, type PutBasis, toCondition, WRITE, type WriteOptions } from "../options.js";
 import { Kv } from "../transport/methods.js";
 import { type Plan, send } from "./call.js";
 import { KEEP_TTL, type KeepTtl } from "./keys.js";
@@ -43,7 +35,8 @@ export class TypedValue {
   async apply(operation: Data, given: OperationOptions = {}): Promise<Applied> {
     const request = this.#operation(operation, given);
     const plan = { method: Kv.apply, request, repeat: "deduplicated", options: request.options } as const;
-    const { written, acks, hints, revision, reply } = await (this.#applyWithOptions(request, given) ?? this.#send(plan, given));
+    const applied = this.#applyWith(request, given) ?? this.#send(plan, given);
+    const { written, acks, hints, revision, reply } = await applied;
     return withJson({ written, acks, hints, revision, reply });
   }
 
@@ -51,7 +44,7 @@ export class TypedValue {
     const apply = this.#operation(operation, given);
     const request = { apply, question: toBytes(question, "a question") };
     const plan = { method: Kv.applyAndView, request, repeat: "deduplicated", options: apply.options } as const;
-    return this.#applyWithOptions(apply, given, request.question) ?? this.#send(plan, given);
+    return this.#applyWith(apply, given, request.question) ?? this.#send(plan, given);
   }
 
   async view(question: Data, given: CallOptions = {}): Promise<kv.ViewResponse | undefined> {
@@ -63,7 +56,11 @@ export class TypedValue {
   }
 
   /** Undefined if the operation has no condition, and does not keep the lifetime. */
-  #applyWithOptions(apply: kv.ApplyRequest, given: OperationOptions, question?: Buffer): Promise<kv.ApplyResponse> | undefined {
+  #applyWith(
+    apply: kv.ApplyRequest,
+    given: OperationOptions,
+    question?: Buffer,
+  ): Promise<kv.ApplyResponse> | undefined {
     const condition = toCondition(given);
     const request = { apply, condition, question };
     const method = given.keepTtl ? Kv.applyKeepingTtl : Kv.applyIf;
