@@ -7,7 +7,7 @@ cargo_about_version=0.9.3
 release_libraries() {
   need_basics; need_rust; need_python
   mkdir -p dist
-  package_crates
+  package_crates --quiet
   cp "$CARGO_TARGET_DIR"/package/mks-*-"$(workspace_version)".crate dist
   install_python_client "$python_client_venv"
   (cd clients/python && "$python_client_venv/bin/hatchling" build --directory "$root/dist")
