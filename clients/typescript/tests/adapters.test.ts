@@ -113,6 +113,16 @@ test("a limit admits exactly its number of a burst, and takes hits back only wit
   assert.equal((await client.counter("other:ada").hits()).count, 1);
 });
 
+test("concurrent hits get a number each, and all of them learn of a failure", async () => {
+  using client = await newKeyspace({ linearizable: true, dataType: "pn-counter" });
+  const store = new MksRateLimitStore({ client });
+  store.init({ windowMs: 3_600_000 });
+  const numbers = Array.from({ length: 500 }, (_, index) => index + 1);
+  assert.deepEqual(await Promise.all(numbers.map(async () => (await store.increment("ada")).totalHits)), numbers);
+  const wrong = new MksRateLimitStore({ client: client.keyspace("missing") });
+  await Promise.all([1, 2, 3].map(() => assert.rejects(wrong.increment("ada"), /missing/)));
+});
+
 test("an adapter refuses options that it would ignore", async () => {
   using client = await newKeyspace();
   for (const Adapter of [MksStore, MksRateLimitStore, KeyvMks]) {

@@ -1,11 +1,11 @@
 import "../bundles.js";
 
 import { must } from "../arguments.js";
-import { Client, errors, type Hits } from "../index.js";
+import { Client, errors } from "../index.js";
 import { clear } from "./clear.js";
 import { checkAdapterOptions } from "./options.js";
 
-/** Enough for the failure of a node. Every request of the application waits this long while the cluster is down. */
+/** Enough for the failure of a node. Every request of the application waits for it while the cluster is down. */
 const TIMEOUT_MS = 5_000;
 
 export interface MksRateLimitStoreOptions {
@@ -20,8 +20,9 @@ interface RateLimitInfo {
   resetTime: Date | undefined;
 }
 
-function infoOf({ count, expires }: Hits): RateLimitInfo {
-  return { totalHits: count, resetTime: expires };
+interface WaitingHit {
+  resolve(info: RateLimitInfo): void;
+  reject(error: unknown): void;
 }
 
 /** A store for express-rate-limit. A window begins with its first hit. */
@@ -29,6 +30,8 @@ export class MksRateLimitStore {
   readonly prefix: string;
   readonly #client: Client;
   readonly #ownsClient: boolean;
+  /** For each key with a write in flight, the hits that have come since. */
+  readonly #waiting = new Map<string, WaitingHit[]>();
   #windowMs = 60_000;
 
   constructor(options: MksRateLimitStoreOptions = {}) {
@@ -44,12 +47,32 @@ export class MksRateLimitStore {
   }
 
   async get(key: string): Promise<RateLimitInfo | undefined> {
-    const hits = await this.#client.counter(this.prefix + key).hits();
-    return hits.expires && infoOf(hits);
+    const { count, expires } = await this.#client.counter(this.prefix + key).hits();
+    return expires && { totalHits: count, resetTime: expires };
   }
 
-  async increment(key: string): Promise<RateLimitInfo> {
-    return infoOf(await this.#client.counter(this.prefix + key).hit(this.#windowMs));
+  increment(key: string): Promise<RateLimitInfo> {
+    return new Promise((resolve, reject) => {
+      const waiting = this.#waiting.get(key);
+      if (waiting) waiting.push({ resolve, reject });
+      else void this.#countAll(key, [{ resolve, reject }]);
+    });
+  }
+
+  /** Counts all waiting hits in one write. A key remembers only 256 writes for retries, and a burst has more hits. */
+  async #countAll(key: string, waiting: WaitingHit[]): Promise<void> {
+    this.#waiting.set(key, waiting);
+    while (waiting.length > 0) {
+      const hits = waiting.splice(0);
+      try {
+        const { count, expires } = await this.#client.counter(this.prefix + key).hit(this.#windowMs, hits.length);
+        let totalHits = count - hits.length;
+        for (const hit of hits) hit.resolve({ totalHits: ++totalHits, resetTime: expires });
+      } catch (error) {
+        for (const hit of hits) hit.reject(error);
+      }
+    }
+    this.#waiting.delete(key);
   }
 
   /** Takes a hit back. If its window was replaced meanwhile, the new one must not start below zero. */
