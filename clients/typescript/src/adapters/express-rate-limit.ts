@@ -1,8 +1,9 @@
 import "../bundles.js";
 
 import { must } from "../arguments.js";
-import { Client, errors } from "../index.js";
+import { Client } from "../index.js";
 import { clear } from "./clear.js";
+import { held } from "./conditions.js";
 import { checkAdapterOptions } from "./options.js";
 
 /** Enough for the failure of a node. Every request of the application waits for it while the cluster is down. */
@@ -79,11 +80,7 @@ export class MksRateLimitStore {
   async decrement(key: string): Promise<void> {
     const counter = this.#client.counter(this.prefix + key);
     const inWindow = { keepTtl: true, ifPresent: true };
-    try {
-      if ((await counter.addAndGet(-1, inWindow)) < 0) await counter.add(1, inWindow);
-    } catch (error) {
-      if (!(error instanceof errors.ConditionFailed)) throw error;
-    }
+    await held(counter.addAndGet(-1, inWindow).then((count) => (count < 0 ? counter.add(1, inWindow) : undefined)));
   }
 
   async resetKey(key: string): Promise<void> {
