@@ -2,7 +2,7 @@
 # docs/operations/containers.md explains it.
 
 x-node: &node
-  image: ${MKS_IMAGE:-localhost/mks:0.4.0}
+  image: ${MKS_IMAGE:-localhost/mks:0.5.0}
   read_only: true
   # `mks config check` and `mks plugin check` compile components in /tmp.
   tmpfs: [/tmp]

@@ -1,4 +1,4 @@
-# A tag such as v0.4.0 builds all packages, and attaches them to a draft of a release. No registry gets them.
+# A tag such as v0.5.0 builds all packages, and attaches them to a draft of a release. No registry gets them.
 # A run by hand only keeps them as artifacts.
 name: Release
 

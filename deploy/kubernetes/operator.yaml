@@ -368,7 +368,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: localhost/mks-operator:0.4.0
+          image: localhost/mks-operator:0.5.0
           args:
             - --listen=[::]:8080
             - --log-level=info

@@ -4,4 +4,4 @@ metadata:
   name: store
 spec:
   size: 5
-  image: localhost/mks:0.4.0
+  image: localhost/mks:0.5.0

@@ -68,7 +68,7 @@ spec:
           labelSelector: {matchLabels: {app: store}}
       containers:
         - name: mks
-          image: localhost/mks:0.4.0
+          image: localhost/mks:0.5.0
           env:
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - name: MKS_NODE__ID

@@ -14,7 +14,7 @@ from ._streams import AsyncCursor, Change, Event, Live, Reset
 from ._transport.settings import Tls
 from .errors import Error
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = [
     "AsyncClient",

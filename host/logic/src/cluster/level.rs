@@ -28,7 +28,7 @@ use alloc::format;
 ///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
 ///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`]; [`SECTIONS_LEVEL`];
 ///   [`BACKUP_FORMAT_3_LEVEL`]; [`KEPT_EXPIRY_LEVEL`].
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 
 /// From this feature level on, an operation of a data type can set the TTL of a new value only.
 pub const KEPT_EXPIRY_LEVEL: u32 = 8;
