@@ -10,6 +10,9 @@ from typing import NamedTuple
 import pytest
 
 import mks_client
+import mks_client.django.cache
+import mks_client.django.sessions
+import mks_client.limits
 import mks_client.testing
 from cluster import REPOSITORY
 
@@ -57,6 +60,15 @@ def class_lines(name, kind):
         yield f"class {name} has the reason {kind.reason!r}"
 
 
+def adapter_lines():
+    """Programs name an adapter in their settings. Only its framework calls it, by the methods of the base class."""
+    storage = mks_client.limits.MksStorage
+    yield from (f"name limits.{scheme}://" for scheme in storage.STORAGE_SCHEME)
+    for kind in (mks_client.django.cache.MksCache, mks_client.django.sessions.SessionStore, storage):
+        name = f"{kind.__module__.removeprefix('mks_client.')}.{kind.__name__}"
+        yield f"class {name} is a {kind.__base__.__name__}"
+
+
 def public_lines():
     things = {name: getattr(mks_client, name) for name in mks_client.__all__ if name != "Error"}
     errors = {name: thing for name, thing in vars(mks_client.errors).items() if inspect.isclass(thing)}
@@ -64,6 +76,7 @@ def public_lines():
     lines = {f"name {name}" for name in mks_client.__all__}
     lines |= {f"name testing.{name}" for name in mks_client.testing.__all__}
     lines |= {f"name testing.Demo.{name}" for name in inspect.get_annotations(mks_client.testing.Demo)}
+    lines.update(adapter_lines())
     for name, thing in things.items():
         if inspect.isclass(thing) and is_own(thing):
             lines.update(class_lines(name, thing))

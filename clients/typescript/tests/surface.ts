@@ -5,9 +5,23 @@ import { createRequire } from "node:module";
 import { dirname } from "node:path";
 import ts from "typescript";
 
-const INDEX = createRequire(import.meta.url)
-  .resolve("mks-client")
-  .replace(/js$/, "d.ts");
+const require = createRequire(import.meta.url);
+const INDEX = declarationsOf("mks-client");
+
+function declarationsOf(module: string): string {
+  return require.resolve(module).replace(/js$/, "d.ts");
+}
+
+/** The declarations of each module that the package exports, by the prefix of its lines. */
+function modules(): Map<string, string> {
+  const paths = Object.keys(require("mks-client/package.json").exports);
+  const files = new Map([["", INDEX]]);
+  for (const path of paths.filter((path) => path !== "." && !path.endsWith(".json"))) {
+    const name = path.slice("./".length);
+    files.set(`${name}: `, declarationsOf(`mks-client/${name}`));
+  }
+  return files;
+}
 
 function isPublic(declaration: ts.Declaration): boolean {
   const name = ts.getNameOfDeclaration(declaration);
@@ -65,13 +79,16 @@ function* moduleLines(checker: ts.TypeChecker, prefix: string, module: ts.Symbol
   }
 }
 
-function publicLines(): Set<string> {
+function* publicLines(): Generator<string> {
+  const files = modules();
   const lib = ["lib.es2023.d.ts", "lib.esnext.disposable.d.ts"];
-  const program = ts.createProgram([INDEX], { strict: true, module: ts.ModuleKind.Node16, lib, types: [] });
+  const program = ts.createProgram([...files.values()], { strict: true, module: ts.ModuleKind.Node16, lib, types: [] });
   const checker = program.getTypeChecker();
-  const index = checker.getSymbolAtLocation(program.getSourceFile(INDEX) ?? assert.fail(`there is no ${INDEX}`));
-  return new Set(moduleLines(checker, "", index ?? assert.fail(`${INDEX} exports nothing`)));
+  for (const [prefix, file] of files) {
+    const module = checker.getSymbolAtLocation(program.getSourceFile(file) ?? assert.fail(`there is no ${file}`));
+    yield* moduleLines(checker, prefix, module ?? assert.fail(`${file} exports nothing`));
+  }
 }
 
 console.log("# Written by `./dev keep-release`. See clients/typescript/tests/released.test.ts.");
-console.log([...publicLines()].sort().join("\n"));
+console.log([...new Set(publicLines())].sort().join("\n"));

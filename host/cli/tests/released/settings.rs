@@ -1,6 +1,6 @@
 //! Lists every configuration setting with its default and its allowed values.
 
-use super::Lines;
+use super::{Lines, Names};
 use mks_settings::{Config, EXAMPLE, RENAMED};
 use toml::{Table, Value};
 
@@ -12,7 +12,7 @@ const RENAMED_WORDS: [(&str, &str, &str); 1] = [("log.format", "people", "text")
 /// a default that decides nothing but speed may change.
 const EARLIER_DEFAULTS: [(&str, i64); 1] = [("node.workers", 1)];
 
-pub(super) fn lines() -> Lines {
+pub(super) fn lines(names: Names) -> Lines {
     let mut lines = Lines::new();
     let defaults: Table = EXAMPLE.parse().unwrap();
     // Settings without a default are commented out with `#`.
@@ -23,19 +23,25 @@ pub(super) fn lines() -> Lines {
             let name = format!("{section}.{field}");
             let default = defaults.get(section).and_then(|fields| fields.get(field));
             let default = default.filter(|_| !EXAMPLES.contains(&name.as_str()));
-            let earlier = RENAMED.into_iter().filter(|(_, present)| *present == name).map(|(earlier, _)| earlier);
+            let accepts_earlier = |setting: &str| names == Names::Accepted && setting == name;
+            let earlier =
+                RENAMED.into_iter().filter(|(_, present)| accepts_earlier(present)).map(|(earlier, _)| earlier);
             for name in earlier.chain([&*name]) {
                 lines.insert(match default {
                     Some(default) => format!("{name} = {default}"),
                     None => format!("{name}: {}", value.type_str()),
                 });
-                lines.extend(words(section, field).into_iter().map(|word| format!("{name} may be {word}")));
+                // Serde's list has the aliases too.
+                let is_earlier =
+                    |word: &str| RENAMED_WORDS.iter().any(|renamed| (renamed.0, renamed.1) == (name, word));
+                let words = words(section, field).into_iter().filter(|word| !is_earlier(word));
+                lines.extend(words.map(|word| format!("{name} may be {word}")));
             }
-            for (_, earlier) in EARLIER_DEFAULTS.into_iter().filter(|(setting, _)| *setting == name) {
+            for (_, earlier) in EARLIER_DEFAULTS.into_iter().filter(|(setting, _)| accepts_earlier(setting)) {
                 with_value(section, field, earlier.into()).unwrap();
                 lines.insert(format!("{name} = {earlier}"));
             }
-            for (_, earlier, present) in RENAMED_WORDS.into_iter().filter(|(setting, ..)| *setting == name) {
+            for (_, earlier, present) in RENAMED_WORDS.into_iter().filter(|(setting, ..)| accepts_earlier(setting)) {
                 assert_eq!(with_word(section, field, earlier).unwrap(), with_word(section, field, present).unwrap());
                 lines.insert(format!("{name} may be {earlier}"));
                 if default.is_some_and(|default| default.as_str() == Some(present)) {
