@@ -126,7 +126,8 @@ def test_the_code_of_a_released_manual_prints_what_it_did(cluster, python):
     assert_prints_its_comments(code, cluster, python)
 
 
-def test_the_code_of_a_released_manual_that_creates_its_keyspaces_prints_what_it_did(python, tmp_path):
-    code = (REPOSITORY / "clients/python/tests/manual-b3251cc.txt").read_text()
+@pytest.mark.parametrize("release", ["b3251cc", "3784bd7"])
+def test_the_code_of_a_released_manual_that_creates_its_keyspaces_prints_what_it_did(release, python, tmp_path):
+    code = (REPOSITORY / f"clients/python/tests/manual-{release}.txt").read_text()
     with Cluster(tmp_path / "cluster", 1) as cluster:
         assert_prints_its_comments(code, cluster, python)

@@ -7,7 +7,7 @@
 use super::wire::{bytes, lines, recorded};
 use mks_epoch_log::storage::{LogStore, Machine, TypeConfig};
 use mks_epoch_log::{Kind, wire};
-use mks_logic::cluster::{BACKUP_LEVEL, Entry, HELD_NAMES_LEVEL, PURGE_LEVEL, REGIONS_LEVEL};
+use mks_logic::cluster::{BACKUP_LEVEL, Entry, HELD_NAMES_LEVEL, PURGE_LEVEL, REBUILD_LEVEL, REGIONS_LEVEL};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_store::{Engine, Options};
@@ -86,6 +86,7 @@ fn level_of(entry: &Entry) -> Option<u32> {
         Entry::DrainedAt { .. } => Some(PURGE_LEVEL),
         Entry::Backup { .. } => Some(BACKUP_LEVEL),
         Entry::Region { .. } => Some(REGIONS_LEVEL),
+        Entry::Rebuild { .. } => Some(REBUILD_LEVEL),
         _ => None,
     }
 }
@@ -96,8 +97,9 @@ fn assert_covers(entries: &[openraft::Entry<TypeConfig>], level: u32) {
         EntryPayload::Normal(entry) => level_of(entry),
         _ => None,
     });
-    let expected =
-        [HELD_NAMES_LEVEL, PURGE_LEVEL, BACKUP_LEVEL, REGIONS_LEVEL].into_iter().filter(|known| *known <= level);
+    let expected = [HELD_NAMES_LEVEL, PURGE_LEVEL, BACKUP_LEVEL, REGIONS_LEVEL, REBUILD_LEVEL]
+        .into_iter()
+        .filter(|known| *known <= level);
     assert_eq!(BTreeSet::from_iter(found), BTreeSet::from_iter(expected), "the levels of the recorded entries");
 }
 

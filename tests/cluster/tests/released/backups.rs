@@ -7,6 +7,7 @@
 //! - `answers.json` has what the release has printed. That includes all its keys at the time of each backup.
 
 mod patches;
+mod segments;
 
 use super::answers::assert_kept;
 use super::archive::{archives, close, extract, now_ms, start_unpacked, unpacked};

@@ -6,7 +6,7 @@
 use super::make::{FIRST, FROM_LEVEL_5, LAST, commands, perform, wait_same_epoch, without_plugin};
 use super::regions::wait_members;
 use super::{CASES, Case};
-use crate::security::succeeds;
+use crate::security::{installs, succeeds};
 use mks_logic::port::Table;
 use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::peer_message::Body;
@@ -23,7 +23,7 @@ use std::fmt::{Debug, Write as _};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use tokio::net::{TcpListener, UdpSocket};
@@ -42,7 +42,7 @@ const HOST_OFFSET: u8 = 100;
 /// Limit on the shapes that are kept for one kind of message.
 const SHAPES_MAX: usize = 12;
 /// Parts of rare shapes. Each makes a kind of its own, so that the limit does not drop it. A recording must have all.
-const RARE: [&str; 10] = [
+const RARE: [&str; 11] = [
     "Offer(",
     "Touch(",
     "question: Some",
@@ -53,6 +53,7 @@ const RARE: [&str; 10] = [
     "coordinator: Some",
     "NamedRegion(",
     "AllRegions(",
+    "overruled: true",
 ];
 
 /// The recorded lines, by message kind and shape.
@@ -265,8 +266,23 @@ for MKS_ADDR in ${MKS_ADDR//,/ }; do
   mks apply show 'add 1' --view --keyspace tickets
   mks put order '{"total": 1}' --keyspace checked
   mks range order --where /total=1 --keyspace checked --deadline 30s
+  mks counter add window --keyspace hits --ttl 1d --keep-ttl
+  mks del post --keyspace tags
+  mks set add post red --keyspace tags
 done
 "#;
+
+/// Deletes through each node: one that the resolver overrules, and one that erases.
+const DELETES: &str = "
+mks keyspace create drafts --resolver longest --deletes resolve
+for deletes in resolve erase; do
+  mks keyspace alter drafts --deletes $deletes
+  for address in ${MKS_ADDR//,/ }; do
+    until mks --addr $address put note 'a long text' --keyspace drafts; do sleep 0.2; done
+    mks --addr $address del note --keyspace drafts || true
+  done
+done
+";
 
 /// The validator goes first, so that the nodes of the second region need not compile it.
 const FIRST_REGION: &str = r#"
@@ -327,6 +343,19 @@ fn log_rows(cluster: &Cluster) -> Vec<String> {
     rows
 }
 
+/// Writes the messages and the epoch log of the stopped cluster with this id.
+fn write_recording(out: &Path, cluster: &Cluster, id: &str, kept: &Kept) {
+    let mut text = String::from("# Written by `./dev keep-release`. See host/cli/tests/released/wire.rs.\n");
+    writeln!(text, "key {}", fs::read_to_string(cluster.key_path()).unwrap().trim()).unwrap();
+    writeln!(text, "cluster {id}").unwrap();
+    let kinds = kept.0.lock().unwrap();
+    let missing = Vec::from_iter(RARE.into_iter().filter(|part| !kinds.keys().any(|kind| kind.contains(part))));
+    let lines = kinds.values().flat_map(BTreeMap::values).cloned().chain(log_rows(cluster));
+    lines.for_each(|line| writeln!(text, "{line}").unwrap());
+    fs::write(out, text).unwrap();
+    assert!(missing.is_empty(), "no recorded message has {missing:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes a file for a release"]
 async fn write_what_nodes_say() {
@@ -370,6 +399,9 @@ async fn write_what_nodes_say() {
         "mks keyspace create checked --resolver keep-siblings --validator json-schema --validator-param schema=true",
     );
     succeeds(&cluster, FORWARDED);
+    succeeds(&cluster, DELETES);
+    installs(&cluster, "mks node rebuild 4 --wait");
+    cluster.wait_back(4).await;
     let has_load = async |cluster: &Cluster| {
         let asked = ["history", "traffic"].map(|page| curl(&[&cluster.node(1).url(&format!("/v1/admin/{page}"))]));
         assert!(asked.iter().all(|answer| answer.status == 200), "{asked:?}");
@@ -383,13 +415,5 @@ async fn write_what_nodes_say() {
         drop(mks_at(&cluster.node(id).client_address().to_string(), &["repair"]));
         assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     }
-    let mut text = String::from("# Written by `./dev keep-release`. See host/cli/tests/released/wire.rs.\n");
-    writeln!(text, "key {}", fs::read_to_string(cluster.key_path()).unwrap().trim()).unwrap();
-    writeln!(text, "cluster {}", status["cluster"].as_str().unwrap()).unwrap();
-    let kinds = kept.0.lock().unwrap();
-    let missing = Vec::from_iter(RARE.into_iter().filter(|part| !kinds.keys().any(|kind| kind.contains(part))));
-    let lines = kinds.values().flat_map(BTreeMap::values).cloned().chain(log_rows(&cluster));
-    lines.for_each(|line| writeln!(text, "{line}").unwrap());
-    fs::write(out, text).unwrap();
-    assert!(missing.is_empty(), "no recorded message has {missing:?}");
+    write_recording(&out, &cluster, status["cluster"].as_str().unwrap(), &kept);
 }

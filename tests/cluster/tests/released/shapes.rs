@@ -18,7 +18,7 @@ const OUT: &str = "MKS_ANSWERS_OUT";
 const FILE: &str = "answers.txt";
 
 /// The commands whose output is compared, in the order in which they run.
-const COMMANDS: [&str; 31] = [
+const COMMANDS: [&str; 34] = [
     "status",
     "ring",
     "ring plain",
@@ -50,6 +50,9 @@ const COMMANDS: [&str; 31] = [
     "touch lasting --ttl 1d",
     "counter add page --get --keyspace hits",
     "region list",
+    "counter add window --ttl 1d --keep-ttl --keyspace hits",
+    "keyspace alter letters --deletes erase",
+    "del letter --keyspace letters",
 ];
 /// The commands that can be repeated, and whose output depends on the progress of background work.
 const REPORTS: [&str; 7] = ["status", "node list", "epoch", "keyspace list", "plugin list", "repair", "scrub"];

@@ -17,8 +17,8 @@ use crate::regions::layout::{self, EU, Layout, US};
 use crate::security::{fails, succeeds, until_prints};
 use mks_client::{Client, if_absent, key, put_if_request};
 use mks_logic::cluster::{
-    BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL,
-    REGIONS_LEVEL, TOUCH_LEVEL,
+    BACKUP_LEVEL, DOCUMENTS_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL,
+    MEANING_LEVEL, QUERIES_LEVEL, REGIONS_LEVEL, TOUCH_LEVEL,
 };
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
@@ -380,7 +380,8 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
     cluster.add(regions::EU, &NodeSetup::founder(1)).set_binary(Some(&old));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
-    if level(&cluster) < REGIONS_LEVEL {
+    let old_level = level(&cluster);
+    if old_level < REGIONS_LEVEL {
         println!("the release has none of these features");
         return;
     }
@@ -395,7 +396,7 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
         wait_compiled(&cluster, id).await;
         regions::assert_regions(&cluster);
         IDS.into_iter().for_each(|id| documents.assert_served(&cluster, id));
-        if stage == 0 {
+        if stage == 0 && old_level < DOCUMENTS_LEVEL {
             IDS.into_iter().for_each(|id| documents.assert_waits_for_the_upgrade(&cluster, id));
         }
     }
@@ -411,6 +412,10 @@ async fn a_cluster_of_a_release_is_upgraded_before_deletes_erase_and_its_sets_ge
     cluster.add(2, &NodeSetup::joiner(&[1]));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
+    if level(&cluster) >= ERASE_LEVEL {
+        println!("the release has both already");
+        return;
+    }
     let [old_mks, new_mks] = [1, 2].map(|id| format!("mks --addr {}", cluster.node(id).client_address()));
     succeeds(&cluster, &format!("{old_mks} keyspace create drafts --resolver longest"));
     succeeds(&cluster, &format!("{old_mks} keyspace create tags --datatype or-set"));

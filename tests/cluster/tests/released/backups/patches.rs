@@ -29,7 +29,7 @@ fn values(day: usize) -> BTreeMap<String, String> {
 }
 
 /// The uncompressed size of each object in the repository, by its path.
-fn objects(cluster: &Cluster) -> BTreeMap<String, u32> {
+pub(super) fn objects(cluster: &Cluster) -> BTreeMap<String, u32> {
     let size = |path: &str| u32::from_le_bytes(*fs::read(cluster.path(path)).unwrap().first_chunk().unwrap());
     let paths = succeeds(cluster, "find backups/plain/objects -type f");
     paths.lines().map(|path| (path.to_owned(), size(path))).collect()
@@ -49,7 +49,8 @@ fn assert_patches(cluster: &Cluster, day: usize) {
     assert!(added.len() == 2 && added.values().all(|bytes| *bytes < 1_000), "day {day} has no patch: {added:?}");
 }
 
-fn exported(cluster: &Cluster, options: &str) -> BTreeMap<String, String> {
+/// The value of each sort key in the output of `mks export OPTIONS`.
+pub(super) fn exported(cluster: &Cluster, options: &str) -> BTreeMap<String, String> {
     let lines = succeeds(cluster, &format!("mks export {options} 2>stderr || {{ cat stderr; false; }}"));
     let pair = |line: Value| ["sort", "value"].map(|field| line[field].as_str().unwrap().to_owned()).into();
     lines.lines().map(|line| pair(serde_json::from_str(line).unwrap())).collect()
