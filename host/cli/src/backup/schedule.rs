@@ -36,7 +36,7 @@ pub(crate) struct ScheduleArgs {
     off: bool,
 }
 
-/// The options of a schedule. Setting a schedule resets those that are not given.
+/// The options of a schedule. Those that are not given stay, because dropping one could delete backups.
 #[derive(Clone, Debug, Args)]
 #[group(requires = "every", conflicts_with = "off")]
 struct OptionArgs {
@@ -64,6 +64,9 @@ struct OptionArgs {
     /// Share of the repository to read and check after each backup: 10% [default: all of it once in 30 days]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     check: Option<u32>,
+    /// Return all options that are not given to their defaults. Without this, an existing schedule keeps them
+    #[arg(long)]
+    reset: bool,
 }
 
 fn count() -> clap::builder::RangedI64ValueParser<u32> {
@@ -76,15 +79,21 @@ fn percent(text: &str) -> Result<u32, &'static str> {
 }
 
 impl OptionArgs {
-    fn message(&self) -> BackupOptions {
+    fn applied_to(&self, kept: BackupOptions) -> BackupOptions {
+        // The two lists exclude each other, so either one replaces both.
+        let (keyspaces, except) = if self.keyspace.is_empty() && self.except.is_empty() {
+            (kept.keyspaces, kept.except)
+        } else {
+            (self.keyspace.clone(), self.except.clone())
+        };
         BackupOptions {
-            keep_hourly: self.keep_hourly.unwrap_or(0),
-            keep_daily: self.keep_daily.unwrap_or(0),
-            keep_weekly: self.keep_weekly.unwrap_or(0),
-            keep_monthly: self.keep_monthly.unwrap_or(0),
-            keyspaces: self.keyspace.clone(),
-            except: self.except.clone(),
-            check_percent: self.check,
+            keep_hourly: self.keep_hourly.unwrap_or(kept.keep_hourly),
+            keep_daily: self.keep_daily.unwrap_or(kept.keep_daily),
+            keep_weekly: self.keep_weekly.unwrap_or(kept.keep_weekly),
+            keep_monthly: self.keep_monthly.unwrap_or(kept.keep_monthly),
+            keyspaces,
+            except,
+            check_percent: self.check.or(kept.check_percent),
         }
     }
 }
@@ -98,15 +107,15 @@ fn time_of_day(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-fn timing(every: Duration, at_ms: Option<u64>, keep: Option<u32>) -> Result<BackupTiming, Failure> {
+fn timing(every: Duration, at_ms: Option<u64>, keep: Option<u32>, kept: BackupTiming) -> Result<BackupTiming, Failure> {
     let every_ms = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
     if at_ms.is_some() && !fits_days(every_ms) {
         let text = "with this period, backups would begin at other times each day. Nothing was changed; leave out \
                     --at, or use whole days or a part of a day, such as 6h";
         return Err(Failure::Usage(text.to_owned()));
     }
-    let offset_ms = at_ms.and_then(|at_ms| at_ms.checked_rem(every_ms)).unwrap_or(0);
-    Ok(BackupTiming { every_ms, offset_ms, keep: keep.unwrap_or(0) })
+    let offset_ms = at_ms.unwrap_or(kept.offset_ms).checked_rem(every_ms).unwrap_or(0);
+    Ok(BackupTiming { every_ms, offset_ms, keep: keep.unwrap_or(kept.keep) })
 }
 
 /// Whether backups with this period begin at fixed times of the day.
@@ -117,8 +126,11 @@ const fn fits_days(every_ms: u64) -> bool {
 pub(super) async fn schedule(client: &Client, args: &ScheduleArgs, output: &Output) -> Result<(), Failure> {
     let mut status = state::fetch(client).await?;
     if let Some(target) = &args.target {
-        let timing = args.every.map(|every| timing(every, args.at, args.options.keep)).transpose()?;
-        let options = args.options.message();
+        let present = status.schedules.iter().find(|schedule| schedule.target == *target);
+        let kept = present.filter(|_| !args.off && !args.options.reset).cloned().unwrap_or_default();
+        let kept_timing = kept.timing.unwrap_or_default();
+        let timing = args.every.map(|every| timing(every, args.at, args.options.keep, kept_timing)).transpose()?;
+        let options = args.options.applied_to(kept.options.unwrap_or_default());
         if options != BackupOptions::default() {
             // A node of an earlier release would ignore them, and might delete backups that they keep.
             state::check_level(&status, BACKUP_DETAILS_LEVEL, "has no such options")?;
@@ -188,7 +200,10 @@ mod tests {
 
     #[test]
     fn a_time_of_day_becomes_an_offset_within_the_period() {
-        let offset = |hours, at| timing(Duration::from_hours(hours), time_of_day(at).ok(), None).map(|t| t.offset_ms);
+        let offset = |hours, at| {
+            let timing = timing(Duration::from_hours(hours), time_of_day(at).ok(), None, BackupTiming::default());
+            timing.map(|timing| timing.offset_ms)
+        };
         assert_eq!(offset(24, "02:30").unwrap(), 150 * MINUTE_MS);
         assert_eq!(offset(6, "20:30").unwrap(), 150 * MINUTE_MS);
         assert_eq!(offset(7 * 24, "23:59").unwrap(), DAY_MS - MINUTE_MS);

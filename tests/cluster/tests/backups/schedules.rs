@@ -89,7 +89,7 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
     cluster.eventually("the damage is a warning", async |_| warns("BACKUP_DAMAGED")).await;
     assert!(shell.succeeds("mks status").contains(&first));
     shell.incomplete(&format!("restore {first} $REPO --as copy"));
-    shell.succeeds(&format!("mks {schedule} --keep 1"));
+    shell.succeeds(&format!("mks {schedule} --keep 1 --reset"));
     let has_pruned = async |_: &Cluster| shell.listed("backups").len() <= 3;
     cluster.eventually("the schedule has deleted backups", has_pruned).await;
     assert_eq!(shell.listed("backups")[0], first, "an unfinished restore needs it");
@@ -106,9 +106,31 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
         assert!(warns("BACKUP_FAILED") && shell.listed("backups").iter().all(|name| !name.starts_with("near")));
     }
     // Without its backups, the schedule's own repository is like an older copy of it.
-    shell.succeeds("mks backup schedule near --every 366d --except cache; rm -r repo own/backups/*; mv own repo");
+    shell.succeeds(
+        "mks backup schedule near --every 366d --except cache --reset; rm -r repo own/backups/*; mv own repo",
+    );
     let has_warned = async |_: &Cluster| shell.succeeds("mks status").contains("an older copy of the repository");
     cluster.eventually("the cluster warns of an older copy", has_warned).await;
     assert!(warns("BACKUP_DAMAGED"));
     cluster.eventually("the schedule goes on", async |_| !warns("BACKUP_FAILED")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn setting_a_schedule_again_keeps_the_options_that_are_left_out() {
+    let mut shell = Shell::new();
+    let (folder, key) = (shell.path("repo"), shell.path("backup.key"));
+    let cluster =
+        cluster(1, 1, |setup| setup.with(&format!("[backup.targets.near]\nurl = {folder:?}\nkey_file = {key:?}\n")));
+    shell.connect(&cluster);
+    shell.succeeds("mks keyspace create cache");
+    let set = |options: &str| {
+        let schedule = &shell.json(&format!("backup schedule near {options}"))[0];
+        let fields = ["offset_ms", "keep", "keep_monthly", "keyspaces", "except", "check_percent"];
+        fields.map(|field| schedule[field].to_string()).join(" ")
+    };
+    set("--every 1d --at 07:00 --keep 14 --keep-monthly 12 --except cache --check 5%");
+    assert_eq!(set("--every 6h --keep 56"), r#"3600000 56 12 [] ["cache"] 5"#);
+    assert_eq!(set("--every 6h --keyspace default"), r#"3600000 56 12 ["default"] [] 5"#);
+    assert_eq!(set("--every 6h --keep-monthly 3 --reset"), "0 null 3 [] [] null");
+    shell.succeeds("mks backup schedule near --off");
 }
