@@ -8,7 +8,6 @@ use anyhow::anyhow;
 use mks_backup::{Hold, Holder, Manifest, Repository};
 use mks_client::Client;
 use mks_format::warning::Code;
-use std::io::{IsTerminal as _, stdin};
 
 /// What a cluster says about its unfinished restores.
 pub(super) struct ClusterRestores {
@@ -56,12 +55,7 @@ pub(super) fn hold_text(Hold { backup, holder, since_ms }: &Hold) -> String {
 }
 
 /// Fails if an unfinished restore needs the backup. `mks restore --abort` leaves its holds, so the cluster is asked.
-pub(super) async fn check_delete(
-    repository: &Repository,
-    backup: &str,
-    client: &Client,
-    output: &Output,
-) -> Result<(), Failure> {
+pub(super) async fn check_delete(repository: &Repository, backup: &str, client: &Client) -> Result<(), Failure> {
     let mut holds = repository.holds().await?;
     holds.retain(|hold| hold.backup == backup);
     if holds.is_empty() {
@@ -70,20 +64,14 @@ pub(super) async fn check_delete(
     let refuse =
         |hold, remedy| Err(anyhow!("{}. Nothing was deleted; {remedy}, or add --force", hold_text(hold)).into());
     let restores = ClusterRestores::fetch(client).await.ok();
-    let mut unknown = None;
     for hold in &holds {
         match restores.as_ref().filter(|restores| restores.cluster == hold.holder.cluster) {
             _ if hold.holder.is_undo => return refuse(hold, "repeat that `mks restore` to finish it"),
             Some(restores) if restores.lists(hold) => return refuse(hold, "finish or abort that restore"),
             Some(restores) if restores.shows_all => {}
             Some(_) => return refuse(hold, "delete it as a user with the right `observe`, who sees if that has ended"),
-            None if stdin().is_terminal() => return refuse(hold, "name a node of that cluster with --addr"),
-            // Released scripts abort a restore, end its cluster, and then delete the backup.
-            None => unknown = Some(hold),
+            None => return refuse(hold, "name a node of that cluster with --addr"),
         }
-    }
-    if let Some(hold) = unknown {
-        output.remark(&format!("{}. That cluster was not reached, so the delete goes on", hold_text(hold)));
     }
     Ok(())
 }

@@ -74,7 +74,7 @@ pub(super) async fn backup(client: &Client, command: &BackupCommand, output: &Ou
         BackupCommand::Delete { name, force, from } => {
             let repository = from.open().await?;
             if !force {
-                holds::check_delete(&repository, name, client, output).await?;
+                holds::check_delete(&repository, name, client).await?;
             }
             inspect::delete(&repository, name, output).await
         }

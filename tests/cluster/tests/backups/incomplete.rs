@@ -82,8 +82,7 @@ async fn a_delete_asks_the_cluster_whether_a_restore_still_needs_its_backup() {
     shell.succeeds("mks restore --abort --keyspace monday; mks backup delete monday $REPO");
     shell.succeeds("mks backup delete tuesday $REPO --force; mks restore --abort");
     drop(cluster);
-    let typed = shell.succeeds(r#"script --quiet --command "'$MKS' backup delete friday $REPO" /dev/null"#);
-    assert!(typed.contains("Nothing was deleted"), "{typed}");
-    assert!(shell.succeeds("mks backup delete friday $REPO 2>&1").contains("was not reached"));
+    shell.fails("mks backup delete friday $REPO", 1, &["Nothing was deleted", "--addr"]);
+    shell.succeeds("mks backup delete friday $REPO --force");
     assert_eq!(shell.succeeds("ls repo/held"), "");
 }
