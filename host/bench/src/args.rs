@@ -123,6 +123,11 @@ impl BenchArgs {
         self.fill || self.conditional || self.workload.is_some()
     }
 
+    /// Whether the run puts any key.
+    pub(super) const fn writes(&self) -> bool {
+        self.fills() || self.reads < 1.0
+    }
+
     /// Whether a signal has closed the run's own keys.
     pub(super) fn is_interrupted(&self) -> bool {
         self.own_keys.as_deref().is_some_and(OwnKeys::is_closed)

@@ -13,9 +13,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// spend its time on counting the keys beyond a scan's limit.
 const GROUP_RECORDS: u64 = 1_000;
 
+/// The start of each shared key.
+pub(crate) const SHARED_PREFIX: &str = "key-";
+
 /// The shared key with this number. All keys have 16 bytes, so that runs with different key counts are comparable.
 pub(crate) fn key_of(number: u64) -> Bytes {
-    format!("key-{number:012}").into()
+    format!("{SHARED_PREFIX}{number:012}").into()
+}
+
+/// Whether [`key_of`] can return this partition key.
+pub(crate) fn is_shared(partition_key: &[u8]) -> bool {
+    let number = partition_key.strip_prefix(SHARED_PREFIX.as_bytes());
+    number.is_some_and(|digits| digits.len() == 12 && digits.iter().all(u8::is_ascii_digit))
 }
 
 /// The hash with which YCSB spreads record numbers: FNV-1a, without its sign.

@@ -64,13 +64,16 @@ impl Bench {
         let definition = definition(&client, &args.keyspace).await;
         let linearizable = definition.as_ref().map(KeyspaceDefinition::linearizable);
         args.check_keyspace(definition.as_ref()).map_err(Error::Usage)?;
-        if definition.is_some_and(|definition| !definition.data_type().is_empty()) {
+        if definition.as_ref().is_some_and(|definition| !definition.data_type().is_empty()) {
             return Err(Error::Local(anyhow::anyhow!(
                 "keyspace {:?} has a data type, so it takes no put or get. Nothing was measured; name another with -k",
                 args.keyspace
             )));
         }
         let own_keys = (!cleanup::shares_keys(&client, args).await).then(|| Arc::new(OwnKeys::new(args.layout())));
+        if own_keys.is_none() && definition.is_some() {
+            cleanup::check_shared_keys(&client, args).await?;
+        }
         Ok(Self { client, args: args.clone(), shell, others, is_linearizable: linearizable == Some(true), own_keys })
     }
 
@@ -190,7 +193,7 @@ impl Bench {
             "note: the keys that begin with key- stay in the keyspace {keyspace}, for later runs. A run with --clean \
              adds none"
         );
-        (self.own_keys.is_none() && (self.args.fills() || self.args.reads < 1.0)).then_some(note)
+        (self.own_keys.is_none() && self.args.writes()).then_some(note)
     }
 }
 

@@ -54,7 +54,15 @@ async fn a_run_deletes_only_its_own_keys_and_a_fill_stays() {
         assert_eq!((ended.status.signal(), count(keyspace)), (Some(libc::SIGTERM), 1), "{ended:?}");
         assert_eq!(mks(&format!("get key-000000000001 -k {keyspace}"))["value"], "mine");
     }
-    for (more, keys) in [("--fill --clean", 1), ("--fill", 150), ("--seed 2 --json", 150), ("--reads 0 --clean", 150)] {
+    mks("del key-000000000001");
+    mks("put key-000000000120 mine");
+    for more in ["--fill", "--reads=0"] {
+        let refused = mks_at(&address, &["bench", "--keys=150", more]);
+        assert!(refused.status == 1 && refused.stderr.contains("overwrite key-000000000120"), "{refused:?}");
+    }
+    assert_eq!(mks("get key-000000000120")["value"], "mine");
+    mks("del key-000000000120");
+    for (more, keys) in [("--fill --clean", 0), ("--fill", 150), ("--seed 2 --json", 150), ("--reads 0 --clean", 150)] {
         // On a busy machine, so short a run may fail for lack of operations.
         let ended = bench(&format!("--duration 100ms -k default {more}")).wait_with_output().unwrap();
         assert_eq!(count("default"), keys, "{more}: {ended:?}");

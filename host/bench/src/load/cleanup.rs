@@ -1,18 +1,20 @@
 //! Decides whether a run deletes its keys, and deletes them.
 
-use super::workload::{Workload, WorkloadPlan};
+use super::workload::{Workload, WorkloadPlan, value_pool};
 use crate::args::BenchArgs;
-use crate::keys::{OwnKeys, key_of};
+use crate::keys::{OwnKeys, SHARED_PREFIX, is_shared, key_of};
 use crate::shell::Shell;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use mks_client::{Client, Error, get_request, key};
-use mks_proto::v1::{BatchItem, BatchRequest, GetManyRequest, Key, batch_result, get_result};
+use mks_proto::v1::{BatchItem, BatchRequest, GetManyRequest, Key, ScanRequest, batch_result, get_result};
 use std::time::{Duration, Instant};
 
 /// The number of keys in each of the two samples that look for an earlier run.
 const SAMPLE_KEYS: u64 = 8;
+/// The start of a value that tells whether a benchmark has written it.
+const TELLING_BYTES: usize = 16;
 const BATCH_KEYS: usize = 100;
 const BATCHES_AT_ONCE: usize = 4;
 /// A batch is repeated for this time while the cluster is busy.
@@ -32,8 +34,39 @@ async fn has_earlier_keys(client: &Client, args: &BenchArgs) -> bool {
     let names = (0..SAMPLE_KEYS).map(key_of).chain(drawn);
     let answers = join_all(names.map(|name| client.get(get_request(key(&args.keyspace, name))))).await;
     let mut values = answers.into_iter().filter_map(|answer| Some(answer.ok()?.version?.value));
-    // A benchmark writes random bytes. A text of another size is a user's.
-    values.any(|value| value.len() == args.value_size as usize || str::from_utf8(&value).is_err())
+    let pool = value_pool(TELLING_BYTES);
+    values.any(|value| is_of_benchmark(&value, &pool, args))
+}
+
+fn is_of_benchmark(value: &[u8], pool: &[u8], args: &BenchArgs) -> bool {
+    let start = &value[..value.len().min(TELLING_BYTES)];
+    // Almost any one byte is in the pool by chance.
+    let is_telling = value.len() >= 4 || value.len() == args.value_size as usize;
+    is_telling && (start.is_empty() || pool.windows(start.len()).any(|window| window == start))
+}
+
+/// Fails if a run on the shared keys could overwrite a user's value. Only the first such run in a keyspace searches for
+/// one, because that reads all keys.
+pub(crate) async fn check_shared_keys(client: &Client, args: &BenchArgs) -> anyhow::Result<()> {
+    if !args.writes() || has_earlier_keys(client, args).await {
+        return Ok(());
+    }
+    let (keyspace, pool) = (&args.keyspace, value_pool(TELLING_BYTES));
+    let request = ScanRequest { keyspace: keyspace.clone(), prefix: SHARED_PREFIX.into(), ..ScanRequest::default() };
+    let mut scan = client.scan(request);
+    let unread = "can't tell if the run would overwrite your keys. Nothing was measured; try again, or add --clean";
+    while let Some(page) = scan.next().await.context(unread)? {
+        for item in page.items.iter().filter(|item| is_shared(&item.partition_key) && item.sort_key.is_empty()) {
+            let mut versions = item.record.iter().flat_map(|record| record.version.iter().chain(&record.siblings));
+            ensure!(
+                versions.all(|version| is_of_benchmark(&version.value, &pool, args)),
+                "the run could overwrite {} in keyspace {keyspace:?}, which no benchmark has written. Nothing was \
+                 measured; add --clean, or name another keyspace with -k",
+                item.partition_key.escape_ascii()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the keys that a run has put.

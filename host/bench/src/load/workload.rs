@@ -73,12 +73,17 @@ pub(crate) struct Workload {
     value_size: usize,
 }
 
+/// The bytes of which each value of `value_size` is a slice. All runs use the same, so that they know their values.
+pub(super) fn value_pool(value_size: usize) -> Vec<u8> {
+    let mut pool = vec![0; value_size + VALUE_OFFSETS];
+    ChaCha8Rng::seed_from_u64(1).fill_bytes(&mut pool);
+    pool
+}
+
 impl Workload {
     pub(crate) fn new(args: &BenchArgs, plan: WorkloadPlan) -> Self {
-        let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
+        let rng = ChaCha8Rng::seed_from_u64(args.seed);
         let value_size = args.value_size as usize;
-        let mut pool = vec![0; value_size + VALUE_OFFSETS];
-        rng.fill_bytes(&mut pool);
         let deadline_ms = args.deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         let durability = durability(args.durability).into();
         // An empty name means the default keyspace, and keeps requests small.
@@ -98,7 +103,7 @@ impl Workload {
             own_keys: args.own_keys.clone(),
             write: WriteOptions { durability, deadline_ms, ..WriteOptions::default() },
             read: ReadOptions { deadline_ms, ..ReadOptions::default() },
-            pool: pool.into(),
+            pool: value_pool(value_size).into(),
             value_size,
         }
     }
