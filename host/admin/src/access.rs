@@ -62,7 +62,11 @@ impl AccessService {
         let key = |text: String| text.trim().parse().map(|KeyId(key)| key).map_err(Fault::invalid);
         let change = match change {
             Change::CreateToken(settings) => return new_token(settings).map(|(change, text)| (change, Some(text))),
-            Change::Mode(mode) => AccessChange::Mode(mode_from_wire(mode)?),
+            Change::Mode(mode) => {
+                let mode = mode_from_wire(mode)?;
+                self.handle.security.check_mode(mode)?;
+                AccessChange::Mode(mode)
+            }
             Change::AddUser(settings) => AccessChange::AddUser(self.user_change(settings).await?),
             Change::AlterUser(settings) => AccessChange::AlterUser(self.user_change(settings).await?),
             Change::RemoveUser(name) => AccessChange::RemoveUser(name),

@@ -115,6 +115,9 @@ pub enum Fence {
     OldCopy(OldCopy),
     #[error("a recovery has begun a new epoch log, which the next process of this node follows")]
     Recovered,
+    /// This node needs access control, and has learned only at its admission that the cluster has none.
+    #[error("the cluster does not require a credential")]
+    NoAccessControl,
     /// Another process has this node's id or data directory, the cluster rejected the node, or Raft has failed.
     #[error("{0}")]
     MustStop(String),

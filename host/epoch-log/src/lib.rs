@@ -26,6 +26,7 @@ pub use identity::member_file::stored_state;
 pub use interface::{EpochLog, Fence, LogStatus, ProposeError, RecoveryRequest, Survey};
 pub use options::{Options, StartError, Timing};
 pub use raft_log::RaftLog;
+pub use seeds::access::lacks_access_control;
 pub use seeds::restore::is_rebuild_requested;
 pub use storage::forget_vote;
 pub use tasks::contact::OPENRAFT_DIRECTIVES;

@@ -51,6 +51,8 @@ pub struct Options {
     /// Whether to turn on access control before a new cluster serves requests. Applies only if this node forms the
     /// cluster.
     pub users: bool,
+    /// Whether this node refuses to start in a cluster whose access control is not on.
+    pub needs_access_control: bool,
     pub timing: Timing,
     /// The highest feature level that this node supports: [`mks_logic::cluster::LEVEL`], except in upgrade tests.
     pub level: u32,
@@ -103,6 +105,20 @@ pub enum StartError {
          with --join and the peer address of any node"
     )]
     NoCluster,
+    /// This node needs access control, and its cluster has none.
+    #[error(
+        "other machines can reach this node, and the cluster does not require a credential, so the node does not \
+         start. Turn access control on (`mks access on`; docs/security.md has the steps), or let every machine read \
+         and delete all data with security.insecure = true (--insecure)"
+    )]
+    NoAccessControl,
+    /// This node needs access control, and would create a cluster without it.
+    #[error(
+        "other machines can reach this node, and a new cluster would not require a credential, so the node creates \
+         none. Set security.users = true, or let every machine read and delete all data with security.insecure = true \
+         (--insecure)"
+    )]
+    NoUsers,
     /// A seed node and this node's data directory belong to different clusters.
     #[error(
         "this data directory belongs to cluster {ours:032x}, but {address} in --join belongs to {theirs:032x}. \

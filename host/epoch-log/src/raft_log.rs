@@ -11,7 +11,7 @@ use super::propose::CONFIRM_WAIT;
 use super::seeds::{self, new_log, restore::restore};
 use super::serve::SERVED_MAX;
 use super::shared::SharedLog;
-use super::storage::{LogStore, Machine, VoteFile, stored_level};
+use super::storage::{AppliedState, LogStore, Machine, VoteFile, stored_level};
 use super::tasks::fence::watch_fences;
 use super::tasks::{admission, catch_up, election, level, rebuilds, reconcile, recovery};
 use super::wire::{Kind, ServeError};
@@ -71,8 +71,7 @@ impl RaftLog {
         let boot_id = random_id()?;
         let is_accepted = options.accept_old_copy || options.has_lost_log;
         let history = options.marks.load(&*options.store, identity.directory, boot_id, is_accepted)?;
-        let known = Arc::clone(&state.borrow());
-        let identity = check_start(&options, identity, &known).await?;
+        let identity = check_start(&options, identity, machine.latest()).await?;
         save_history(options.store.as_ref(), &history)?;
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         // A store that has lost its log can't show which process ran last. It counts only after its rebuild.
@@ -194,22 +193,28 @@ impl EpochLog for RaftLog {
 }
 
 /// Asks the other nodes whether this one may start. Returns its identity, which is new if it creates a cluster.
-async fn check_start(options: &Options, mut identity: Identity, known: &State) -> Result<Identity, StartError> {
+async fn check_start(options: &Options, identity: Identity, known: AppliedState) -> Result<Identity, StartError> {
     if identity.cluster != 0 {
-        seeds::check_return(options, &identity, known).await?;
+        seeds::check_return(options, &identity, &known.state).await?;
     } else if options.bootstrap {
         seeds::check_no_cluster(options).await?;
-        identity = Identity { cluster: random_id()?, founder: true, ..identity };
+        if options.needs_access_control && !options.users {
+            return Err(StartError::NoUsers);
+        }
+        let identity = Identity { cluster: random_id()?, founder: true, ..identity };
         identity.save(options.store.as_ref())?;
+        return Ok(identity);
     } else if options.join.iter().all(|address| *address == options.addresses.peer) {
         return Err(StartError::NoCluster);
     }
+    seeds::access::check(options, identity.cluster, known).await?;
     Ok(identity)
 }
 
 fn spawn_tasks(core: &Arc<SharedLog>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(admission::join(Arc::clone(core)));
+    tasks.spawn(admission::check_access_control(Arc::clone(core)));
     tasks.spawn(reconcile::run(Arc::clone(core)));
     tasks.spawn(level::run(Arc::clone(core)));
     tasks.spawn(watch_fences(Arc::clone(core)));

@@ -1,5 +1,6 @@
 //! Asks the seed nodes (`--join`) and the members whether this node may start, before it starts Raft.
 
+pub(crate) mod access;
 pub(crate) mod new_log;
 pub(crate) mod restore;
 

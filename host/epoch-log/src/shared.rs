@@ -84,7 +84,9 @@ impl SharedLog {
             if first {
                 match &fence {
                     Fence::Left(_) | Fence::Recovered => info!("{fence}"),
-                    Fence::OldCopy(_) | Fence::MustStop(_) => error!("this node must stop: {fence}"),
+                    Fence::OldCopy(_) | Fence::NoAccessControl | Fence::MustStop(_) => {
+                        error!("this node must stop: {fence}")
+                    }
                 }
                 *fenced = Some(fence);
             }

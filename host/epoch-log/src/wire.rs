@@ -194,8 +194,8 @@ pub(super) struct LogView {
     pub(super) applied: Option<LogId>,
 }
 
-/// A request for the cluster state, with the id of the sender. The response is the encoded state, or `None` if the
-/// sender is no member in it.
+/// A request for the cluster state, with the id of a member: that of the sender, once it has joined. The response is
+/// the encoded state, or `None` if that node is no member in it.
 pub(super) type Fetch = Envelope<NodeId>;
 
 /// A call about the rebuild of the calling node. It has no envelope, because that node may not know its cluster.

@@ -200,6 +200,7 @@ impl Cluster {
             epoch_period: self.epoch_period,
             auto_accept: self.auto_accept,
             users: false,
+            needs_access_control: false,
             timing: match self.only_candidate {
                 Some(candidate) if candidate != node => Timing { election_ms: NO_ELECTION_MS, ..self.timing },
                 _ => self.timing,

@@ -11,6 +11,11 @@ use tokio::sync::watch;
 #[error("{0}")]
 pub struct Expelled(pub(super) String);
 
+/// The node would be open to other machines, and `security.insecure` is not set. A restart alone can't help.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(transparent)]
+pub struct Insecure(StartError);
+
 /// The store has the order for a rebuild or a recovery, which the next process carries out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the next start of this node goes on with its rebuild or its recovery")]
@@ -21,6 +26,7 @@ pub(super) fn start_error(error: StartError) -> anyhow::Error {
         StartError::OldCopy(_) | StartError::StillRuns { .. } | StartError::NoRebuild(_) | StartError::Removed(_) => {
             Expelled(error.to_string()).into()
         }
+        StartError::NoAccessControl | StartError::NoUsers => Insecure(error).into(),
         StartError::Recovered => Restart.into(),
         error => error.into(),
     }
@@ -35,6 +41,7 @@ pub(super) fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) 
     match fence.and_then(|fence| fence.clone()) {
         Some(Fence::Left(_)) => None,
         Some(Fence::Recovered) => Some(Restart.into()),
+        Some(Fence::NoAccessControl) => Some(start_error(StartError::NoAccessControl)),
         Some(Fence::OldCopy(old_copy)) => Some(Expelled(old_copy.to_string()).into()),
         Some(Fence::MustStop(reason)) if is_final(&reason) => Some(Expelled(reason).into()),
         Some(fence) => Some(fence.into()),

@@ -23,7 +23,7 @@ mod booted;
 
 use anyhow::Context as _;
 use booted::BootedNode;
-pub use ending::{Expelled, Restart};
+pub use ending::{Expelled, Insecure, Restart};
 use front::{CallQueues, ClientServers, StartupParts};
 use mks::net;
 use mks::observe::metrics::Metrics;
@@ -71,8 +71,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs a node until SIGTERM or SIGINT, or until it fails or has left the cluster.
 ///
 /// # Errors
-/// Any error that keeps the node from starting or makes it stop, with a message for the operator. [`Expelled`] if a
-/// restart can't help, and [`Restart`] if a new process must take over.
+/// Any error that keeps the node from starting or makes it stop, with a message for the operator. [`Expelled`] or
+/// [`Insecure`] if a restart can't help, and [`Restart`] if a new process must take over.
 pub fn run(config: Config, builtins: Builtins, reload: Reload) -> anyhow::Result<()> {
     // The compiler generates the code of a future in the crate that polls it. With the runtime here, a change of the
     // command line does not compile the node again.
@@ -287,6 +287,7 @@ fn raft_options(
         epoch_period: Duration::from_secs(config.cluster.epoch_period_s),
         auto_accept: config.cluster.join_policy == JoinPolicy::Auto,
         users: config.security.users,
+        needs_access_control: config.security_settings().needs_access_control(),
         timing: Timing::default(),
         level: LEVEL,
     }

@@ -6,7 +6,7 @@
 mod brakes;
 mod turn;
 
-use super::ending::{Expelled, Restart};
+use super::ending::{Expelled, Insecure, Restart};
 use anyhow::{Context as _, anyhow};
 use brakes::Brake;
 use mks::service::handle::Handle;
@@ -117,7 +117,7 @@ impl Rebuilder {
     /// Orders a rebuild if the node has failed because its store is damaged, or was refused although an operator has
     /// asked for one. Returns the error with which the process ends.
     pub(super) async fn after_failure(&self, error: anyhow::Error, wire: &dyn Wire) -> anyhow::Error {
-        if error.is::<Restart>() || self.directory().is_none() {
+        if error.is::<Restart>() || error.is::<Insecure>() || self.directory().is_none() {
             return error;
         }
         let state = self.on_disk(|this| mks_epoch_log::stored_state(&this.data_dir)).await;

@@ -50,6 +50,7 @@ impl Config {
             out.push((&["cluster.join", "cluster.bootstrap"], format!("is missing: {}", StartError::NoCluster)));
         }
         out.extend(self.address_complaints());
+        out.extend(self.access_control_complaint());
         let storage = &self.storage;
         let places: [(&'static [&'static str], &[Link]); 3] = [
             (&["storage.adapter"], &storage.adapter.0),
@@ -64,12 +65,6 @@ impl Config {
             }
         }
         out
-    }
-
-    /// Whether the data directory has a store, or one of the copies that a change of the engine makes.
-    fn may_have_store(&self) -> bool {
-        let mut entries = fs::read_dir(&self.node.data_dir).into_iter().flatten().flatten();
-        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("store"))
     }
 }
 

@@ -3,8 +3,11 @@
 use super::Config;
 use super::complaint::{Complaint, in_range};
 use mks::security::settings::{Settings, Tls};
+use mks_epoch_log::{StartError, lacks_access_control, stored_state};
 use mks_logic::cluster::access::Grant;
 use mks_tls::Port;
+
+const INSECURE: &[&str] = &["security.insecure"];
 
 impl Config {
     pub fn security_settings(&self) -> Settings {
@@ -20,19 +23,43 @@ impl Config {
         }
     }
 
+    /// Finds the ports that other machines could use without TLS.
+    pub(super) fn plain_port_complaints(&self) -> Vec<Complaint> {
+        let ports = self.security_settings().plain_ports().filter(|_| !self.security.insecure);
+        let reason = |ports| {
+            format!(
+                "is false, but other machines could reach {ports} without TLS. Require TLS in [tls] (`mks cert init`; \
+                 docs/security.md has the steps), or accept the risk with security.insecure = true (--insecure)"
+            )
+        };
+        Vec::from_iter(ports.map(|ports| (INSECURE, reason(ports))))
+    }
+
+    /// Predicts from the data directory whether a start would miss access control. The start also asks other nodes.
+    pub(super) fn access_control_complaint(&self) -> Option<Complaint> {
+        if !self.security_settings().needs_access_control() {
+            return None;
+        }
+        let creates_cluster = self.bootstraps() && !self.may_have_store();
+        let error = match stored_state(&self.node.data_dir) {
+            Some(state) => lacks_access_control(&state).then_some(StartError::NoAccessControl),
+            None => (creates_cluster && !self.security.users).then_some(StartError::NoUsers),
+        };
+        error.map(|error| (INSECURE, format!("is false: {error}")))
+    }
+
+    /// Whether the data directory has a store, or one of the copies that a change of the engine makes.
+    pub(super) fn may_have_store(&self) -> bool {
+        let mut entries = std::fs::read_dir(&self.node.data_dir).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("store"))
+    }
+
     pub(super) fn check_security(&self, out: &mut Vec<Complaint>) {
         let tls = &self.tls;
         let files: [(&'static [&'static str], _); 3] =
             [(&["tls.cert"], &tls.cert), (&["tls.key"], &tls.key), (&["tls.ca"], &tls.ca)];
         for (fields, _) in files.into_iter().filter(|(_, file)| file.is_none() && *tls != Tls::default()) {
             out.push((fields, "is missing; TLS needs cert, key and ca. `mks cert init` creates them".into()));
-        }
-        if let (Some(false), Some(ports)) = (self.security.insecure, self.security_settings().plain_ports()) {
-            let reason = format!(
-                "is false, but other machines could reach {ports} without TLS. Require TLS in [tls] (`mks cert \
-                 init`), or accept the risk with security.insecure = true"
-            );
-            out.push((&["security.insecure"], reason));
         }
         for pattern in &self.audit.data {
             if pattern.trim() != pattern || format!("read:{pattern}").parse::<Grant>().is_err() {

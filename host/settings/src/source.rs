@@ -90,13 +90,21 @@ impl Config {
         Self::read(sources, |_| Vec::new())
     }
 
-    /// Loads the configuration like [`Self::load`]. Also reads the key files and checks the data directory, without
-    /// creating any file.
+    /// Loads the configuration of a node that is about to open its ports.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`], and ports that other machines could use without TLS.
+    pub fn load_to_start(sources: &Sources) -> Result<Self, ConfigError> {
+        Self::read(sources, Self::plain_port_complaints)
+    }
+
+    /// Loads the configuration like [`Self::load_to_start`]. Also reads the key files and checks the data directory,
+    /// without creating any file.
     ///
     /// # Errors
     /// If a setting is invalid, or if a file or directory that the configuration names is unusable.
     pub fn check(sources: &Sources) -> Result<Self, ConfigError> {
-        Self::read(sources, Self::file_complaints)
+        Self::read(sources, |config| [config.plain_port_complaints(), config.file_complaints()].concat())
     }
 
     fn read(sources: &Sources, extra_checks: fn(&Self) -> Vec<Complaint>) -> Result<Self, ConfigError> {

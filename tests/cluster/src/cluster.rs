@@ -45,6 +45,8 @@ pub struct NodeSetup {
     pub disk: Option<Disk>,
     /// The port that the node advertises to clients instead of its own, such as that of a relay.
     pub advertised_client_port: Option<u16>,
+    /// Whether a node in a network namespace gets `security.insecure = true`. A node on loopback never does.
+    pub insecure: bool,
     /// More TOML, for sections that the harness does not write itself.
     pub more: String,
 }
@@ -60,6 +62,7 @@ impl Default for NodeSetup {
             partition_bits: Some(PARTITION_BITS),
             disk: None,
             advertised_client_port: None,
+            insecure: true,
             more: String::new(),
         }
     }
@@ -312,8 +315,9 @@ impl Cluster {
         let partitions = setup.partition_bits.map(|bits| format!("partition_bits = {bits}\n")).unwrap_or_default();
         let advertise = |port| format!("advertise_client = \"{}:{port}\"\n", node.client_address().ip());
         let advertised = setup.advertised_client_port.map(advertise).unwrap_or_default();
+        let insecure = if setup.insecure && self.hosts.is_some() { "security.insecure = true\n" } else { "" };
         format!(
-            "[node]\nid = {}\ndata_dir = {:?}\n{cores}\
+            "{insecure}[node]\nid = {}\ndata_dir = {:?}\n{cores}\
              [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n{advertised}\
              [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n{partitions}\
              [storage]\nadapter = {}\n{}",

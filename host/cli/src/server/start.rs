@@ -5,7 +5,7 @@ use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use clap::{Args, Subcommand, ValueEnum};
 use mks_builtin::BUILTINS;
-use mks_server::{Reload, Restart, adapters, log};
+use mks_server::{Insecure, Reload, Restart, adapters, log};
 use mks_settings::{Config, EXAMPLE, Flag, Sources};
 use serde_json::json;
 use std::os::unix::process::CommandExt as _;
@@ -68,6 +68,9 @@ pub(crate) struct StartArgs {
     /// File with the cluster key, from `mks keygen`
     #[arg(long, value_name = "FILE")]
     key_file: Option<String>,
+    /// Let other machines use this node without TLS and without a credential
+    #[arg(long)]
+    insecure: bool,
     /// Storage engine: fjall, rocksdb, bitcask, memory or a component file. `compress,fjall` compresses values.
     /// `encrypt` needs a secret: write the list as TOML, as in the configuration file
     #[arg(long, value_name = "NAME|FILE")]
@@ -130,6 +133,9 @@ impl StartArgs {
         if self.bootstrap {
             flags.push(flag("--bootstrap", "cluster.bootstrap", "true".to_owned()));
         }
+        if self.insecure {
+            flags.push(flag("--insecure", "security.insecure", "true".to_owned()));
+        }
         if !self.join.is_empty() {
             flags.push(flag("--join", "cluster.join", self.join.join(",")));
         }
@@ -143,7 +149,7 @@ impl StartArgs {
 
 pub(crate) fn start(args: &StartArgs) -> Result<(), Failure> {
     let sources = args.sources();
-    let config = Config::load(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
+    let config = Config::load_to_start(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
     // Dropped last, because the drop flushes the remaining log lines.
     let log = log::start(&config.log)?;
     config.check_data_dir()?;
@@ -153,6 +159,9 @@ pub(crate) fn start(args: &StartArgs) -> Result<(), Failure> {
     if error.is::<Restart>() {
         drop(log);
         return Err(Failure::Local(anyhow::Error::new(restart()).context(format!("can't restart; {error}"))));
+    }
+    if error.is::<Insecure>() {
+        return Err(Failure::Usage(error.to_string()));
     }
     Err(error.downcast().map_or_else(Failure::Local, Failure::Expelled))
 }

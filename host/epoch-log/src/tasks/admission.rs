@@ -6,6 +6,7 @@ use super::fence::old_release;
 use crate::identity::confirm_boot_id;
 use crate::interface::Fence;
 use crate::propose::WriteError;
+use crate::seeds::access::lacks_access_control;
 use crate::seeds::new_log::waits_for;
 use crate::shared::{SharedLog, wait_for_change};
 use crate::storage::blocking;
@@ -92,6 +93,16 @@ async fn keep_addresses(core: &Arc<SharedLog>) {
             warn!("the epoch log has other addresses for this node, and refuses its current ones: {refused}");
         }
         wait_for_change(&mut state, Instant::now() + PAUSE_MAX).await;
+    }
+}
+
+/// Repeats the check of access control with the first state that is surely current. Before Raft started, the cluster
+/// may not have formed yet, or no other node may have answered.
+pub(crate) async fn check_access_control(core: Arc<SharedLog>) {
+    let mut states = core.state.clone();
+    let current = states.wait_for(|state| is_granted(&core, state) && state.ring.is_some()).await;
+    if current.is_ok_and(|state| core.options.needs_access_control && lacks_access_control(&state)) {
+        core.fence(Fence::NoAccessControl);
     }
 }
 

@@ -88,8 +88,11 @@ impl Connection {
         Ok(())
     }
 
+    /// Whether this node takes tokens and passwords on this connection. Only a node without TLS takes them in plain
+    /// text from other machines, as it does behind a proxy that ends TLS. During a changeover, it does not.
     pub(super) fn may_carry_secrets(&self) -> bool {
-        self.is_tls || self.address.is_loopback() || self.security.settings.policy.insecure == Some(true)
+        let settings = &self.security.settings;
+        self.is_tls || self.address.is_loopback() || settings.policy.insecure && settings.tls.cert.is_none()
     }
 
     /// Records in the audit log that this node refused a TLS handshake, or a call from another node.

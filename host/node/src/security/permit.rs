@@ -53,7 +53,7 @@ impl Caller {
         let policy = &self.security().settings.policy;
         let has_joined = state.members.contains_key(&node) || state.removed.contains_key(&node);
         let awaits_users = policy.users && (!has_joined || state.ring.is_none() && state.access.revision == 0);
-        let is_strict = policy.insecure == Some(false) && !self.connection.address.is_loopback();
+        let is_strict = !policy.insecure && !self.connection.address.is_loopback();
         let rights = self.rights(state);
         let is_root = rights.is_ok() && matches!(self.proof, Ok(Proof { credential: Credential::Root, .. }));
         // Managing users always needs a credential. Otherwise any client could create a user for itself before rights

@@ -6,12 +6,13 @@ use super::connection::UserCertificates;
 use super::settings::setting_of;
 use crate::observe::metrics::SampleKind::{Counter, Gauge};
 use crate::observe::metrics::{Sample, plain};
+use mks_epoch_log::lacks_access_control;
+use mks_format::fault::Fault;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::access::Mode;
 use mks_os::clock::wall_ms;
 use mks_proto::moment;
 use mks_proto::v1::TrialRefusal;
-use mks_tls::Port;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -76,8 +77,12 @@ impl Security {
     /// Returns the security warnings to log. Warnings whose text keeps changing are left out, because each change would
     /// be logged again.
     pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
-        let mut warnings =
-            Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));
+        let mut warnings = Vec::new();
+        if self.misses_access_control() {
+            let text = "access control is not on, so nodes with security.insecure = true serve every client. This node \
+                        lacks that setting: it still requires a credential of other machines, and will not start again";
+            warnings.push(Code::Insecure.warn(text, "mks access on"));
+        }
         let Some(tls) = self.tls.load_full() else { return warnings };
         let now_s = wall_ms() / 1_000;
         for (what, end_s) in [("certificate", tls.certificate.not_after_s), ("CA certificate", tls.ca_not_after_s)] {
@@ -111,25 +116,20 @@ impl Security {
         warnings
     }
 
-    fn open_ports(&self) -> Option<String> {
-        let settings = &self.settings;
-        let state = self.state();
-        if settings.policy.insecure.is_some() {
-            return None;
+    /// Whether access control was turned off through another node, while this one needs it.
+    fn misses_access_control(&self) -> bool {
+        self.settings.needs_access_control() && lacks_access_control(&self.state())
+    }
+
+    /// Refuses a mode with which this node would not start again.
+    pub fn check_mode(&self, mode: Mode) -> Result<(), Fault> {
+        if mode == Mode::On || !self.settings.needs_access_control() {
+            return Ok(());
         }
-        let serves_all = state.access.mode != Mode::On && settings.exposed.iter().any(|port| *port != Port::Peer);
-        // Until the cluster has formed, this node may not know whether access control is on.
-        let risk = match settings.plain_ports() {
-            Some(ports) if serves_all => {
-                format!("other machines can reach {ports} without TLS, and every client can read and delete all data")
-            }
-            Some(ports) => format!("other machines can reach {ports} without TLS"),
-            None if serves_all && state.ring.is_some() => {
-                "access control is not on, so clients on other machines can read and delete all data".to_owned()
-            }
-            None => return None,
-        };
-        Some(format!("INSECURE: {risk}. Follow docs/security.md, or accept the risk with security.insecure = true"))
+        Err(Fault::invalid(
+            "other machines can reach this node, so it needs access control. Nothing was changed. To serve clients \
+             without a credential, first restart each node with security.insecure = true",
+        ))
     }
 
     fn plain_clients(&self) -> Option<String> {
@@ -169,7 +169,7 @@ impl Security {
         let counter = |name, help, counter: &AtomicU64| plain(name, help, Counter, counter.load(Ordering::Relaxed));
         let counters = &self.counters;
         let mut samples = vec![
-            plain("insecure", "1 if the node warns about an open port", Gauge, self.open_ports().is_some().into()),
+            plain("insecure", "1 while the node warns with INSECURE", Gauge, self.misses_access_control().into()),
             counter("connections_plain", "Connections without TLS to a node that has TLS", &counters.plain),
             counter("access_refused", "Requests and handshakes refused by access control", &counters.refused),
             counter("access_would_refuse", "Requests served only because of trial mode", &counters.would_refuse),

@@ -34,6 +34,11 @@ impl Settings {
         let plain = self.exposed.iter().copied().filter(|port| !self.tls.is_required(*port));
         Some(plain.map(setting_of).collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
     }
+
+    /// Whether clients on other machines can reach this node, and must have a credential.
+    pub fn needs_access_control(&self) -> bool {
+        !self.policy.insecure && self.exposed.iter().any(|port| *port != Port::Peer)
+    }
 }
 
 /// The section `[tls]`.
@@ -81,9 +86,8 @@ impl Tls {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// Whether other machines may connect without TLS or without a credential. `true` allows that, and `false` forbids
-    /// it. If unset, the node allows it but warns.
-    pub insecure: Option<bool>,
+    /// Whether other machines may connect without TLS or without a credential.
+    pub insecure: bool,
     /// Whether a new cluster enforces access control from the start. If true, a node serves only `root` until it has
     /// received the list of users.
     pub users: bool,

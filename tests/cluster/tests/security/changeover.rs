@@ -3,7 +3,7 @@
 use super::{IDS, all_linked, client, fails, init, machines, setup, start, succeeds, tls_section, until_prints};
 use mks_client::Client;
 use mks_client::v1::Durability;
-use mks_tests_cluster::{Cluster, Load};
+use mks_tests_cluster::{Cluster, Load, NodeSetup};
 use std::path::Path;
 
 /// Changes and restarts one node after the other.
@@ -18,32 +18,35 @@ async fn roll(cluster: &mut Cluster, (clients, load): (&[Client], &Load), change
     }
 }
 
-fn with_tls(more: &str) -> impl Fn(&mut Cluster, u64) {
+fn insecure(id: u64) -> NodeSetup {
+    NodeSetup { insecure: true, ..setup(id) }
+}
+
+fn with_tls(setup: fn(u64) -> NodeSetup, more: &str) -> impl Fn(&mut Cluster, u64) {
     move |cluster, id| cluster.reconfigure(id, &setup(id).with(&tls_section(cluster, id)).with(more))
 }
 
 /// The steps of "Changeover without downtime" in `docs/security.md`. `old` is the binary that the nodes begin with.
 async fn change_over(old: Option<&Path>) {
     let mut cluster = machines("changeover");
-    IDS.into_iter().for_each(|id| cluster.add(id, &setup(id)).set_binary(old));
+    IDS.into_iter().for_each(|id| cluster.add(id, &NodeSetup { insecure: old.is_none(), ..setup(id) }).set_binary(old));
     start(&mut cluster);
     let plain = IDS.map(|id| cluster.node(id).client());
     let load = Load::start_with_failover(&plain, 1, Durability::Sync);
-    let warnings = |cluster: &Cluster| cluster.node(1).log().matches("INSECURE").count();
-    // Some releases log the warning too.
-    let warnings_of_release = if old.is_some() { warnings(&cluster) } else { 0 };
     if old.is_some() {
-        roll(&mut cluster, (&plain, &load), |cluster, id| cluster.node_mut(id).set_binary(None)).await;
+        let upgrade = |cluster: &mut Cluster, id| {
+            cluster.reconfigure(id, &insecure(id));
+            cluster.node_mut(id).set_binary(None);
+        };
+        roll(&mut cluster, (&plain, &load), upgrade).await;
     }
     let is_remote = !cluster.node(1).client_address().ip().is_loopback();
-    assert_eq!(succeeds(&cluster, "mks status").matches("INSECURE").count(), usize::from(is_remote));
-    assert_eq!(warnings(&cluster) - warnings_of_release, usize::from(is_remote));
+
+    init(&mut cluster, "secure");
+    roll(&mut cluster, (&plain, &load), with_tls(insecure, "clients = \"accept\"\npeers = \"accept\"")).await;
     if is_remote {
         fails(&cluster, "mks --cluster-key cluster.key user list", "only over TLS");
     }
-
-    init(&mut cluster, "secure");
-    roll(&mut cluster, (&plain, &load), with_tls("clients = \"accept\"\npeers = \"accept\"")).await;
     succeeds(&cluster, "mks --tls-ca secure/ca.crt --cluster-key cluster.key user add admin --role admin");
     succeeds(&cluster, "admin role grant app read:default write:default; admin user add app --role app");
     succeeds(&cluster, "mks cert user secure app; admin access trial");
@@ -57,14 +60,12 @@ async fn change_over(old: Option<&Path>) {
     let load = Load::start_with_failover(&secure, 1, Durability::Sync);
     succeeds(&cluster, "admin access on --force");
     fails(&cluster, "mks get k", "UNAUTHENTICATED");
-    roll(&mut cluster, (&secure, &load), with_tls("[security]\ninsecure = false\nusers = true")).await;
+    roll(&mut cluster, (&secure, &load), with_tls(setup, "[security]\nusers = true")).await;
     load.stop().await.assert_unaffected(&secure[1]).await;
     before.assert_unaffected(&secure[2]).await;
     fails(&cluster, "mks get k", "TLS_REQUIRED");
     assert!(!succeeds(&cluster, "admin status").contains("TLS"));
-    if is_remote {
-        fails(&cluster, "admin access off; mks --tls-ca secure/ca.crt get k", "UNAUTHENTICATED");
-    }
+    fails(&cluster, "mks --tls-ca secure/ca.crt get k", "UNAUTHENTICATED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,9 +2,11 @@
 
 mod changeover;
 mod costs;
+mod exposure;
 mod lockouts;
 mod manual;
 mod revocation;
+mod upgrades;
 
 use mks_client::{Client, ClientTls, Credentials, Identity};
 use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run, run_slow, skipped};
@@ -54,10 +56,23 @@ pub(crate) async fn until_prints(cluster: &Cluster, commands: &str, expected: &s
 
 /// An empty cluster with three network namespaces, or on loopback if this machine has no namespaces.
 fn machines(test: &str) -> Cluster {
-    Cluster::empty_on_hosts(3).unwrap_or_else(|why| {
-        skipped(&format!("{test} in network namespaces"), &why);
-        Cluster::empty()
-    })
+    on_machines(test).unwrap_or_else(Cluster::empty)
+}
+
+/// An empty cluster with three network namespaces, if this machine has namespaces.
+fn on_machines(test: &str) -> Option<Cluster> {
+    Cluster::empty_on_hosts(3).inspect_err(|why| skipped(&format!("{test} in network namespaces"), why)).ok()
+}
+
+/// Asserts that a node ends with the exit code that systemd does not restart, and names both ways out.
+#[track_caller]
+fn assert_refuses(cluster: &mut Cluster, id: u64, secure_way: &str) {
+    let node = cluster.node_mut(id);
+    let before = node.log().len();
+    node.start();
+    let code = node.wait_exit().code();
+    let log = &node.log()[before..];
+    assert!(code == Some(2) && log.contains(secure_way) && log.contains("security.insecure = true"), "{code:?}: {log}");
 }
 
 /// Runs `mks cert init` for the nodes of a cluster.
@@ -92,8 +107,10 @@ fn tls_section(cluster: &Cluster, id: u64) -> String {
     format!("[tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}\n")
 }
 
+/// A node of three, without `security.insecure`.
 fn setup(id: u64) -> NodeSetup {
-    if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) }
+    let usual = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
+    NodeSetup { insecure: false, ..usual }
 }
 
 /// A client of one node, with the certificate of a user.

@@ -1,0 +1,48 @@
+//! Keeps a node that needs access control out of a cluster that has none.
+//!
+//! The check comes before Raft starts. So the cluster never admits the process, and does not raise its level for it.
+
+use super::{ANSWER_WAIT, others};
+use crate::codec::{decode, encode};
+use crate::options::{Options, StartError};
+use crate::storage::AppliedState;
+use crate::wire::{Fetch, Kind, request_status};
+use futures_util::future::join_all;
+use mks_logic::cluster::State;
+use mks_logic::cluster::access::Mode;
+use std::collections::BTreeSet;
+
+/// Whether the cluster has formed, and does not enforce rights.
+#[must_use]
+pub fn lacks_access_control(state: &State) -> bool {
+    state.ring.is_some() && state.access.mode != Mode::On
+}
+
+/// Checks the latest cluster state among `stored` and those of the seeds and members that answer. They may have turned
+/// access control on while this node was down. `cluster` is zero for a node that has not joined yet.
+pub(crate) async fn check(options: &Options, cluster: u128, stored: AppliedState) -> Result<(), StartError> {
+    if !options.needs_access_control || stored.state.access.mode == Mode::On {
+        return Ok(());
+    }
+    let members = stored.state.members.iter().filter(|(node, _)| **node != options.node);
+    let addresses: BTreeSet<_> =
+        members.map(|(_, member)| member.addresses.peer.clone()).chain(others(options)).collect();
+    let fetched = join_all(addresses.iter().map(|address| fetch(options, address, cluster))).await;
+    let latest = fetched.into_iter().flatten().chain([stored]).max_by_key(|known| known.applied);
+    match latest.is_some_and(|latest| lacks_access_control(&latest.state)) {
+        true => Err(StartError::NoAccessControl),
+        false => Ok(()),
+    }
+}
+
+async fn fetch(options: &Options, address: &str, cluster: u128) -> Option<AppliedState> {
+    let (status, _) = request_status(options.wire.as_ref(), address, ANSWER_WAIT).await.ok()?;
+    if cluster != 0 && cluster != status.cluster {
+        return None;
+    }
+    // This node may be no member yet, so it names the recipient.
+    let request = Fetch { cluster: status.cluster, to: status.node, message: status.node };
+    let body = encode("control message", &request).ok()?;
+    let answer = options.wire.call(address, Kind::Fetch, body, ANSWER_WAIT).await.ok()?;
+    AppliedState::decode(&decode::<Option<Vec<u8>>>("control answer", &answer).ok()??).ok()
+}
