@@ -2,7 +2,7 @@
 
 use super::Access;
 use super::mode::word;
-use crate::rpc::credentials::{SavedLogin, with_token};
+use crate::rpc::credentials::{SavedLogin, check_secrets, with_token};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units::moment;
@@ -47,6 +47,7 @@ pub(super) async fn login(
     LoginArgs { user, print }: LoginArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    check_secrets(client)?;
     let password = read_password(&format!("Password of {user}: "))?;
     let ask = |mut access: Access| {
         let request = LoginRequest { user: user.clone(), password: password.clone() };
@@ -65,6 +66,7 @@ pub(super) async fn login(
 }
 
 pub(super) async fn change_password(client: &Client, output: &Output) -> Result<(), Failure> {
+    check_secrets(client)?;
     let me = super::whoami(client).await?;
     let old_password = read_password(&format!("Old password of {}: ", me.user))?;
     let request = ChangePasswordRequest { old_password, new_password: read_new_password()? };

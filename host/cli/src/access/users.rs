@@ -3,6 +3,7 @@
 use super::last_admin::{self, Consent};
 use super::login::read_new_password;
 use super::{Change, change, list};
+use crate::rpc::credentials::check_secrets;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::units;
@@ -67,7 +68,10 @@ pub(crate) struct AlterArgs {
 }
 
 impl UserArgs {
-    fn settings(self) -> anyhow::Result<UserSettings> {
+    fn settings(self, client: &Client) -> Result<UserSettings, Failure> {
+        if self.password {
+            check_secrets(client)?;
+        }
         Ok(UserSettings {
             name: self.name,
             password: self.password.then(read_new_password).transpose()?,
@@ -80,8 +84,8 @@ impl UserArgs {
 }
 
 impl AlterArgs {
-    fn settings(self) -> Result<UserSettings, Failure> {
-        let mut settings = self.user.settings()?;
+    fn settings(self, client: &Client) -> Result<UserSettings, Failure> {
+        let mut settings = self.user.settings(client)?;
         settings.password = self.no_password.then(String::new).or(settings.password);
         settings.remove_roles = self.remove_role;
         settings.disabled = (self.disable || self.enable).then_some(self.disable);
@@ -94,9 +98,9 @@ impl AlterArgs {
 
 pub(super) async fn run(client: &Client, command: UserCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        UserCommand::Add(args) => change(client, Change::AddUser(args.settings()?), output).await,
+        UserCommand::Add(args) => change(client, Change::AddUser(args.settings(client)?), output).await,
         UserCommand::Alter(args @ AlterArgs { consent, .. }) => {
-            last_admin::change(client, Change::AlterUser(args.settings()?), consent, output).await
+            last_admin::change(client, Change::AlterUser(args.settings(client)?), consent, output).await
         }
         UserCommand::Remove { name, consent } => {
             last_admin::change(client, Change::RemoveUser(name), consent, output).await

@@ -45,13 +45,14 @@ const SEND_MANY_WRITES: [&str; 2] = ["import", "batch"];
 /// The commands that read the configuration of a node.
 const CONFIGURE_NODE: [&str; 2] = ["start", "config check"];
 /// The flags by which a client reaches a node, and what does the same for a node.
-const CONNECTION: [(&str, &str); 6] = [
+const CONNECTION: [(&str, &str); 7] = [
     ("addr", "--listen-client IP:PORT"),
     ("certs", "--set tls.cert=DIR/tls.crt --set tls.key=DIR/tls.key --set tls.ca=DIR/ca.crt"),
     ("tls_ca", "--set tls.ca=FILE"),
     ("tls_cert", "--set tls.cert=FILE"),
     ("tls_key", "--set tls.key=FILE"),
     ("cluster_key", "--key-file FILE"),
+    ("plain_credentials", "--insecure"),
 ];
 
 fn is_among(command: &str, names: &[&str]) -> bool {

@@ -4,6 +4,7 @@ use crate::os::state_file;
 use crate::ui::failure::Failure;
 use anyhow::Context as _;
 use clap::Args;
+use clap::builder::FalseyValueParser;
 use mks::security::bearer::{LOGIN_MS, Signer};
 use mks_client::{Client, ClientTls, Credentials, Identity};
 use mks_os::clock::wall_ms;
@@ -37,6 +38,10 @@ pub(crate) struct CredentialArgs {
     /// Act as the built-in user root, which has all rights
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     cluster_key: Option<PathBuf>,
+    /// Send tokens and passwords to other machines without TLS, on a network that encrypts by itself
+    #[arg(long, env = "MKS_PLAIN_CREDENTIALS", global = true, help_heading = HEADING)]
+    #[arg(value_parser = FalseyValueParser::new())]
+    plain_credentials: bool,
 }
 
 impl CredentialArgs {
@@ -56,9 +61,12 @@ impl CredentialArgs {
                 Client::new(hosts)?.with_credentials(Credentials::default().with_tls(tls))
             }
             None if has_certificate => return Err(Failure::Usage("a client certificate needs --tls-ca too".into())),
+            None if self.plain_credentials => {
+                Client::new(addresses)?.with_credentials(Credentials::default().allowing_plain_text())
+            }
             None => Client::new(addresses)?,
         };
-        let saved = || SavedLogin::token_for(&client).filter(|_| !has_certificate);
+        let saved = || SavedLogin::token_for(&client).filter(|_| !has_certificate && check_secrets(&client).is_ok());
         let given = env::var("MKS_TOKEN").ok().filter(|token| !token.trim().is_empty());
         match self.root_token()?.or(given).or_else(saved) {
             Some(token) => with_token(&client, &token),
@@ -77,7 +85,19 @@ impl CredentialArgs {
     }
 }
 
+/// Refuses a client that would send a secret to another machine in plain text. A node's refusal would come too late.
+pub(crate) fn check_secrets(client: &Client) -> Result<(), Failure> {
+    match client.addresses().iter().find(|address| !client.credentials().may_send_secrets_to(address)) {
+        Some(address) => Err(Failure::Usage(format!(
+            "a token or a password must not travel to {address} in plain text. Nothing was sent; use TLS (--tls-ca \
+             FILE), or add --plain-credentials if the network encrypts by itself"
+        ))),
+        None => Ok(()),
+    }
+}
+
 pub(crate) fn with_token(client: &Client, token: &str) -> Result<Client, Failure> {
+    check_secrets(client)?;
     let credentials = client.credentials().clone().with_token(token);
     Ok(client.clone().with_credentials(credentials.map_err(|error| Failure::Usage(error.to_string()))?))
 }

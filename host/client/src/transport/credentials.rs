@@ -1,5 +1,6 @@
 //! The TLS settings and the bearer token of a client.
 
+use mks_proto::address::{self, Host};
 use mks_tls::{ClientTls, Stream};
 use std::io;
 use tonic::metadata::AsciiMetadataValue;
@@ -15,6 +16,7 @@ pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 pub struct Credentials {
     tls: Option<ClientTls>,
     pub(crate) bearer: Bearer,
+    allows_plain_text: bool,
 }
 
 /// The error for a token that is not a valid header value.
@@ -30,6 +32,7 @@ impl Credentials {
     }
 
     /// Sends an API token or a login token with each call. A token takes precedence over a client certificate.
+    /// Without TLS, the client then connects only to this machine.
     ///
     /// # Errors
     /// When the token is not a valid header value, for example because it has several lines.
@@ -39,6 +42,22 @@ impl Credentials {
         // Keeps the token out of debug output.
         value.set_sensitive(true);
         Ok(Self { bearer: Bearer(Some(value)), ..self })
+    }
+
+    /// Sends the token to other machines without TLS too, for a network that encrypts by itself.
+    #[must_use]
+    pub fn allowing_plain_text(self) -> Self {
+        Self { allows_plain_text: true, ..self }
+    }
+
+    /// Whether a token or a password may go to the node at `address`.
+    #[must_use]
+    pub fn may_send_secrets_to(&self, address: &str) -> bool {
+        let is_loopback = |host| match host {
+            Host::Ip(ip) => ip.to_canonical().is_loopback(),
+            Host::Name(name) => name == "localhost",
+        };
+        self.has_tls() || self.allows_plain_text || address::parse(address).is_ok_and(|it| is_loopback(it.host))
     }
 
     /// Whether connections use TLS.
@@ -56,8 +75,12 @@ impl Credentials {
     /// Opens a socket to `HOST:PORT`, with TLS if that is set, for a caller that has its own HTTP/2 client.
     ///
     /// # Errors
-    /// When the node is unreachable, or the TLS handshake fails.
+    /// When the node is unreachable, the TLS handshake fails, or the token would leave this machine in plain text.
     pub async fn open(&self, address: &str) -> io::Result<Stream> {
+        if self.authorization().is_some() && !self.may_send_secrets_to(address) {
+            let reason = "a token must not travel to another machine in plain text; use Credentials::with_tls";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        }
         match &self.tls {
             Some(tls) => tls.connect(address).await,
             None => Stream::socket(address).await.map(Stream::from),

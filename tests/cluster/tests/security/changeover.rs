@@ -45,7 +45,8 @@ async fn change_over(old: Option<&Path>) {
     init(&mut cluster, "secure");
     roll(&mut cluster, (&plain, &load), with_tls(insecure, "clients = \"accept\"\npeers = \"accept\"")).await;
     if is_remote {
-        fails(&cluster, "mks --cluster-key cluster.key user list", "only over TLS");
+        fails(&cluster, "mks --cluster-key cluster.key user list", "Nothing was sent");
+        fails(&cluster, "mks --cluster-key cluster.key --plain-credentials user list", "only over TLS");
     }
     succeeds(&cluster, "mks --tls-ca secure/ca.crt --cluster-key cluster.key user add admin --role admin");
     succeeds(&cluster, "admin role grant app read:default write:default; admin user add app --role app");

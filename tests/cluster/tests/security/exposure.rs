@@ -1,6 +1,7 @@
 //! A node that would be open to other machines does not start, and both ways out work.
 
 use super::{IDS, assert_refuses, fails, init, on_machines, setup, start, succeeds, tls_section, until_prints};
+use mks_client::{Credentials, connect};
 use mks_tests_cluster::{Cluster, NodeSetup};
 
 const ROOT: &str = "mks --tls-ca secure/ca.crt --cluster-key cluster.key";
@@ -44,6 +45,31 @@ fn a_node_without_tls_serves_other_machines_only_if_it_is_insecure() {
     assert!(!cluster.node(1).data_dir().join("store").exists());
     restart(&mut cluster, 1, &["--insecure"]);
     succeeds(&cluster, "mks put k v");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_send_no_secret_to_another_machine_in_plain_text() {
+    let Some(mut cluster) = on_machines("clients_send_no_secret") else { return };
+    cluster.add(1, &NodeSetup::founder(1));
+    start(&mut cluster);
+    for command in [
+        "mks --cluster-key cluster.key whoami",
+        "MKS_TOKEN=secret mks get k",
+        "echo 'a password' | mks login ada",
+        "echo 'a password' | mks user add ada --password",
+        "echo 'a password' | mks user alter ada --password",
+    ] {
+        fails(&cluster, command, "Nothing was sent");
+    }
+    let plain = "export MKS_PLAIN_CREDENTIALS=true; echo 'a password' | mks --cluster-key cluster.key user add ada \
+                 --password; echo 'a password' | mks login ada; mks whoami";
+    assert!(succeeds(&cluster, plain).contains("user ada, by password"));
+    fails(&cluster, "mks whoami", "authentication required");
+
+    let address = cluster.node(1).client_address().to_string();
+    let credentials = Credentials::default().with_token("secret").unwrap();
+    assert!(connect(&address, &credentials).await.unwrap_err().contains("in plain text"));
+    connect(&address, &credentials.allowing_plain_text()).await.unwrap();
 }
 
 #[test]
