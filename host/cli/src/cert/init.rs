@@ -97,7 +97,10 @@ pub(super) fn init(args: &InitArgs, output: &Output) -> Result<(), Failure> {
     let start = if args.in_place {
         format!("Start each node: mks start --config {shown}/node-ID/mks.toml")
     } else {
-        format!("Copy each {shown}/node-ID to /etc/mks on its machine, and run: mks start --config /etc/mks/mks.toml")
+        format!(
+            "Copy each node's files: tar -cC {shown}/node-ID --owner mks --group mks . | ssh HOST sudo tar -xC /etc/mks\n\
+             Start each node: sudo systemctl enable --now mks, or mks start --config /etc/mks/mks.toml"
+        )
     };
     let NodeHosts { hosts, port, .. } = &args.node[0];
     let next = format!(
