@@ -6,6 +6,7 @@
 mod conditions;
 mod answer;
 pub mod params;
+mod hosts;
 mod origin;
 mod events;
 mod content;
@@ -25,6 +26,7 @@ use axum::routing::{MethodRouter, any, get, post, put};
 use axum::{Extension, Router};
 use events::WATCH_ROUTE;
 use handlers::{account, admin, batches, documents, keys, keyspaces, lists, screen, typed, ui};
+use hosts::{KnownHosts, UnknownHost};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -52,6 +54,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADERS_MAX: usize = 64;
 /// The limit for the request line and headers together. A percent-encoded key of 4 KiB fits.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+const PROBES: [&str; 2] = ["/health", "/ready"];
 
 /// The OpenAPI description of the HTTP API, for documentation viewers and client generators.
 const OPENAPI: &str = include_str!("../../../proto/openapi.json");
@@ -68,9 +71,11 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let router = shared(router(handle.clone(), stopping.clone()));
     let stop_signal = stopping.clone();
     let probes = shared(probes(handle.clone()));
+    let resolv_conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let hosts = Arc::new(KnownHosts::new(handle.site.advertised.iter().chain(&*handle.http_origins), &resolv_conf));
     let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, admission| {
         let router = if admission == Admission::Regular { &router } else { &probes };
-        connection(stream, admission, router.clone(), handle.clone(), stop_signal.clone())
+        connection(stream, admission, router.clone(), Arc::clone(&hosts), handle.clone(), stop_signal.clone())
     });
     let life = async {
         shutdown.await;
@@ -80,7 +85,14 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     Ok(())
 }
 
-async fn connection(socket: TcpStream, admission: Admission, router: Router, handle: Handle, stopping: Stopping) {
+async fn connection(
+    socket: TcpStream,
+    admission: Admission,
+    router: Router,
+    hosts: Arc<KnownHosts>,
+    handle: Handle,
+    stopping: Stopping,
+) {
     let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
         return;
     };
@@ -102,7 +114,12 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
     let router = TowerToHyperService::new(router);
     let unread = Unread::new(handle.buffer_budget);
     let metrics = handle.metrics;
+    // With TLS, a browser has compared the name with the node's certificate.
+    let is_plain = stream.plain().is_some();
     let service = service_fn(|mut request: Request<Incoming>| {
+        if is_plain && let Some(host) = hosts.unknown(&request) {
+            request.extensions_mut().insert(host);
+        }
         request.extensions_mut().insert(Arc::clone(&client));
         request.extensions_mut().insert(Arc::clone(&unread));
         let answer = router.call(request);
@@ -150,7 +167,13 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/ready", get(ready)),
         ("/metrics", get(metrics)),
         ("/get", get(keys::get_text)),
-        ("/set", get(keys::set_text).post(keys::set_text)),
+        // Without a handler of its own, HEAD would run that of GET, and write.
+        (
+            "/set",
+            get(keys::set_text)
+                .post(keys::set_text)
+                .head(|handle, method, uri| wrong_method("/set", handle, method, uri)),
+        ),
         (keys::KEY_ROUTE, get(documents::get).put(documents::put).patch(documents::patch).delete(keys::delete)),
         (keys::TOUCH_ROUTE, post(keys::touch)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
@@ -223,12 +246,18 @@ async fn authorize(
     // Detect requests from scripts, such as the dashboard, which has its own login form. Such a request must not get an
     // HTTP Basic challenge, which would open the browser's login dialog.
     let is_script = request.headers().contains_key("x-requested-with");
-    let mut response = match Caller::admit(&client, route, request.headers()).await {
+    // Load balancers send probes under any name.
+    let unknown_host = request.extensions_mut().remove::<UnknownHost>().filter(|_| !PROBES.contains(&route));
+    let admitted = Caller::admit(&client, route, request.headers()).await.map_err(Refusal::from).and_then(|caller| {
+        unknown_host.map_or(Ok(()), |host| host.check(&caller))?;
+        Ok(caller)
+    });
+    let mut response = match admitted {
         Ok(caller) => {
             request.extensions_mut().insert(caller);
             next.run(request).await
         }
-        Err(fault) => Refusal::from(fault).into_response(),
+        Err(refusal) => refusal.into_response(),
     };
     if is_script && response.status() == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -268,7 +297,7 @@ async fn wrong_path(State(handle): State<Handle>, uri: Uri) -> Response {
 
 async fn wrong_method(route: &str, State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
     let allowed = match route.trim_start_matches("/v1/keyspaces/{keyspace}/") {
-        "/set" => "GET, HEAD, POST",
+        "/set" => "GET, POST",
         "keys/{key}" => "GET, HEAD, PUT, PATCH, DELETE",
         "range/{key}" => "GET, HEAD, DELETE",
         "get" | "batch" | "apply/{key}" | "touch/{key}" => "POST",

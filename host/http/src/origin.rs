@@ -2,7 +2,7 @@
 //! `listen.http_origins` lists them.
 //!
 //! The headers `Sec-Fetch-Site` and `Origin` tell where a request comes from. A browser may omit both, as in a GET over
-//! plain HTTP. The node then asks the user to confirm the write.
+//! plain HTTP. So a browser never writes with a GET: the node asks the user to confirm the write.
 
 use super::answer::Refusal;
 use axum::Router;
@@ -14,6 +14,8 @@ use std::time::Duration;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
+/// Headers that show a browser, also one with an unusual `User-Agent`. Node.js sends `Sec-Fetch-Mode` too.
+const BROWSER_HEADERS: [&str; 5] = [SEC_FETCH_SITE, "sec-purpose", "origin", "referer", "upgrade-insecure-requests"];
 
 /// The HTML page that asks the user to confirm a write requested with `GET /set`. The page's form repeats the request
 /// as a POST, so that the browser adds an `Origin` header.
@@ -58,9 +60,9 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     }
     let foreign = match (site.as_deref(), &origin) {
         (Some("same-origin" | "none"), _) => false,
-        (Some("cross-site"), _) => true,
-        (_, Some(origin)) => !text(HOST.as_str()).is_some_and(|host| is_same(&host, origin)),
-        (_, None) => false,
+        (Some(_), _) => true,
+        (None, Some(origin)) => !text(HOST.as_str()).is_some_and(|host| is_same(&host, origin)),
+        (None, None) => false,
     };
     if !foreign {
         return Ok(());
@@ -73,12 +75,12 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     Err(Refusal::new(StatusCode::FORBIDDEN, "CROSS_SITE", message))
 }
 
-/// Returns a page that asks the user to confirm a write, if a browser sent neither `Sec-Fetch-Site` nor `Origin`. Such
-/// a request could come from any site.
+/// Returns a page that asks the user to confirm a write, if a browser has sent it as a GET. The headers of a link in a
+/// mail are those of an address that the user has typed, and the browser may fetch either in advance.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
-    let browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    let silent = !headers.contains_key(SEC_FETCH_SITE) && !headers.contains_key(ORIGIN);
-    (browser && silent).then(|| (StatusCode::FORBIDDEN, [NO_FRAMES], Html(CONFIRM)).into_response())
+    let is_browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || BROWSER_HEADERS.iter().any(|name| headers.contains_key(*name));
+    is_browser.then(|| (StatusCode::FORBIDDEN, [NO_FRAMES], Html(CONFIRM)).into_response())
 }
 
 /// Compares two origins, such as `http://10.0.0.1:7402`. If either has no scheme, like a `Host` header, only host and

@@ -110,6 +110,8 @@ impl ClientServers {
         let seen = Arc::clone(security);
         metrics.register(Box::new(move || seen.samples()));
         let log = Arc::<LateLog>::default();
+        let listen = &config.listen;
+        let advertised = [&listen.advertise, &listen.advertise_client, &listen.advertise_http];
         let handle = Handle {
             node: config.node.id,
             limits: Arc::new(config.limits.clone()),
@@ -128,6 +130,7 @@ impl ClientServers {
                 inspect_command: config.cluster.inspect_command.clone(),
                 memory_bytes_max: budget.limit,
                 backup_targets: config.backup.targets.keys().cloned().collect(),
+                advertised: advertised.into_iter().flatten().cloned().collect(),
             }),
             reports: Arc::new(PeerWire::new(trust.clone())),
             tracer: tracer.clone(),

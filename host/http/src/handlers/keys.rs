@@ -180,13 +180,15 @@ pub(crate) async fn set_text(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
+    if let Err(refusal) = origin::check(&headers, &handle.http_origins) {
+        return refusal.counted(&handle);
+    }
     if method != Method::POST
         && let Some(question) = origin::confirm(&headers)
     {
         return question;
     }
     let written = async {
-        origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &["key", "value"])?;
         let (mut key, mut value) = (params.take("key"), params.take("value"));
         let options = Some(write_options(&mut params, &headers)?);

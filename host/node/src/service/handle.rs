@@ -65,6 +65,8 @@ pub struct Site {
     pub memory_bytes_max: Option<u64>,
     /// The names of the backup targets in the node's configuration.
     pub backup_targets: Vec<String>,
+    /// The host names and addresses in `listen.advertise` and its variants.
+    pub advertised: Vec<String>,
 }
 
 /// The interface of a running node for the gRPC and HTTP handlers. Cheap to clone.

@@ -58,9 +58,9 @@ fn parse(answer: &[u8]) -> Page {
 
 pub(crate) async fn ask_with(node: &FakeNode, method: &str, path: &str, headers: &str, body: &[u8]) -> Page {
     let length = body.len();
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
-    );
+    let host = if headers.starts_with("host: ") { "" } else { "host: n\r\n" };
+    let head =
+        format!("{method} {path} HTTP/1.1\r\n{host}connection: close\r\ncontent-length: {length}\r\n{headers}\r\n");
     parse(&raw(node.http, &[head.as_bytes(), body].concat()).await)
 }
 
@@ -227,60 +227,6 @@ async fn an_oversized_body_is_refused_before_it_is_sent() {
     });
     assert_eq!(parse(&answer).status, 413);
     assert!(node.seen().is_empty());
-}
-
-#[tokio::test]
-async fn a_page_of_another_site_can_not_write() {
-    let node = FakeNode::start().await;
-    let foreign = "sec-fetch-site: cross-site\r\n";
-    for (method, path) in
-        [("GET", "/set?key=a&value=b"), ("POST", "/set?key=a&value=b"), ("PUT", "/v1/keyspaces/default/keys/a")]
-    {
-        assert_eq!(
-            ask_with(&node, method, path, foreign, b"").await.error(),
-            (403, "CROSS_SITE".into()),
-            "{method} {path}"
-        );
-    }
-    assert!(node.seen().is_empty());
-    assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", "sec-fetch-site: none\r\n", b"").await.status, 200);
-}
-
-/// The node must detect cross-site requests from the `Origin` header alone. Browsers omit the `Sec-Fetch-Site` header
-/// over plain HTTP.
-#[tokio::test]
-async fn the_origin_of_a_page_decides_whether_it_can_write() {
-    let origins = Arc::new(vec!["https://kv.example.org".to_owned()]);
-    let node = FakeNode::start_with(|handle| handle.http_origins = origins).await;
-    for (headers, status) in [
-        ("origin: http://n\r\n", 200),
-        ("origin: https://kv.example.org\r\n", 200),
-        ("origin: https://kv.example.org\r\nsec-fetch-site: cross-site\r\n", 200),
-        ("origin: http://elsewhere.example\r\nsec-fetch-site: same-origin\r\n", 200),
-        ("origin: http://n:81\r\n", 403),
-        ("origin: http://n:81\r\nsec-fetch-site: same-site\r\n", 403),
-        ("origin: http://evil.example\r\n", 403),
-        ("origin: null\r\n", 403),
-    ] {
-        for (method, path) in [("POST", "/set?key=a&value=b"), ("PUT", "/v1/keyspaces/default/keys/a")] {
-            assert_eq!(ask_with(&node, method, path, headers, b"").await.status, status, "{method} {headers}");
-        }
-    }
-    assert_eq!(node.seen().len(), 8, "refused requests write nothing");
-}
-
-#[tokio::test]
-async fn a_browser_write_of_unknown_origin_needs_a_confirmation() {
-    let node = FakeNode::start().await;
-    let browser = "user-agent: Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/150.0\r\n";
-    let page = ask_with(&node, "GET", "/set?key=a&value=b", browser, b"").await;
-    assert_eq!((page.status, &*page.headers["x-frame-options"]), (403, "DENY"));
-    assert!(page.text().contains("<form method=\"post\">"), "{}", page.text());
-    assert!(node.seen().is_empty());
-    let button = format!("{browser}origin: http://n\r\ncontent-type: application/x-www-form-urlencoded\r\n");
-    assert_eq!(ask_with(&node, "POST", "/set?key=a&value=b", &button, b"").await.text(), "ok\n");
-    let local = format!("{browser}sec-fetch-site: none\r\n");
-    assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", &local, b"").await.text(), "ok\n");
 }
 
 /// Many clients send the whole request before they read the response. An early error response must still reach them.

@@ -18,6 +18,7 @@ mod keyspaces;
 mod kv;
 mod lists;
 mod openapi;
+mod pages;
 mod peer_streams;
 mod plugins;
 mod regions;

@@ -155,7 +155,8 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         let path = super::openapi::example(route);
         for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
             let short = path.replace("default/get", "default/get-many").replace("/v1/keyspaces/default", "");
-            let name = format!("{} {short}", verb.replace("HEAD", "GET"));
+            let like_get = verb == "HEAD" && route != "/set";
+            let name = format!("{} {short}", if like_get { "GET" } else { verb });
             let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);
             // Every authenticated user gets 404 for a path that does not exist.
             let others = if route == "/unlisted" { "-RWOA" } else { "-----" };

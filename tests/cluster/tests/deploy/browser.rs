@@ -1,4 +1,4 @@
-//! The dashboard, and a page of another site, in Chromium. The steps are in `python/`. Screenshots of the dashboard
+//! The dashboard, and pages of other sites, in Chromium. The steps are in `python/`. Screenshots of the dashboard
 //! stay in the build directory.
 
 use super::{beside, lacks, repository};
@@ -31,6 +31,15 @@ fn a_page_of_an_allowed_origin_writes_reads_no_stale_siblings_and_its_watch_wait
     assert_eq!(mks_at(&node.client_address().to_string(), &create).status, 0);
     let script = repository("tests/cluster/python/other_site.py");
     let output = run_slow(python, &[script.to_str().unwrap(), &site, &node.url("/v1/keyspaces/default")]);
+    assert_eq!(output.status, 0, "{}", output.stderr);
+}
+
+#[test]
+fn a_foreign_page_neither_reads_nor_writes_a_loopback_node() {
+    let Some(python) = python_for("a_foreign_page") else { return };
+    let cluster = Cluster::configured(1, "");
+    let (script, site) = (repository("tests/cluster/python/foreign_page.py"), beside(&cluster, 8080).to_string());
+    let output = run_slow(python, &[script.to_str().unwrap(), &site, &cluster.node(1).http_address().to_string()]);
     assert_eq!(output.status, 0, "{}", output.stderr);
 }
 
