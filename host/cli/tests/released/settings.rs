@@ -11,6 +11,8 @@ const RENAMED_WORDS: [(&str, &str, &str); 1] = [("log.format", "people", "text")
 /// Defaults that have changed: the setting, and its default in an earlier release. That value must still be valid. Only
 /// a default that decides nothing but speed may change.
 const EARLIER_DEFAULTS: [(&str, i64); 1] = [("node.workers", 1)];
+/// Settings that had no default in an earlier release, and have one now.
+const EARLIER_UNSET: [&str; 1] = ["security.insecure"];
 
 pub(super) fn lines(names: Names) -> Lines {
     let mut lines = Lines::new();
@@ -36,6 +38,9 @@ pub(super) fn lines(names: Names) -> Lines {
                     |word: &str| RENAMED_WORDS.iter().any(|renamed| (renamed.0, renamed.1) == (name, word));
                 let words = words(section, field).into_iter().filter(|word| !is_earlier(word));
                 lines.extend(words.map(|word| format!("{name} may be {word}")));
+            }
+            if EARLIER_UNSET.into_iter().any(accepts_earlier) {
+                lines.insert(format!("{name}: {}", value.type_str()));
             }
             for (_, earlier) in EARLIER_DEFAULTS.into_iter().filter(|(setting, _)| accepts_earlier(setting)) {
                 with_value(section, field, earlier.into()).unwrap();
