@@ -39,6 +39,11 @@ pub(super) enum Denial {
          it was sent in plain text"
     )]
     PlainText,
+    #[error(
+        "authentication required, and only over TLS: use https://, or give the client the CA certificate (mks --tls-ca \
+         FILE), and then a credential"
+    )]
+    NeedsTls,
     #[error("too many failed logins for this user from this address. Wait a second, then try again")]
     Throttled,
     #[error("this node checks too many passwords at the moment. This attempt changed nothing; try again")]
@@ -48,7 +53,7 @@ pub(super) enum Denial {
 impl From<Denial> for Fault {
     fn from(denial: Denial) -> Self {
         let reason = match denial {
-            Denial::PlainText => Reason::TlsRequired,
+            Denial::PlainText | Denial::NeedsTls => Reason::TlsRequired,
             Denial::Throttled => Reason::RateLimited,
             Denial::Busy => Reason::Busy,
             _ => Reason::Unauthenticated,

@@ -60,7 +60,9 @@ async fn change_over(old: Option<&Path>) {
     before.assert_unaffected(&secure[0]).await;
     let load = Load::start_with_failover(&secure, 1, Durability::Sync);
     succeeds(&cluster, "admin access on --force");
-    fails(&cluster, "mks get k", "UNAUTHENTICATED");
+    fails(&cluster, "mks get k", if is_remote { "TLS_REQUIRED" } else { "UNAUTHENTICATED" });
+    let headers = succeeds(&cluster, &format!("curl -si {}", cluster.node(1).url("/metrics")));
+    assert_eq!(headers.contains("Basic realm"), !is_remote, "a browser would send a password in plain text: {headers}");
     roll(&mut cluster, (&secure, &load), with_tls(setup, "[security]\nusers = true")).await;
     load.stop().await.assert_unaffected(&secure[1]).await;
     before.assert_unaffected(&secure[2]).await;
