@@ -1,5 +1,9 @@
 //! Starts the plugin sandbox, and opens the store with the configured storage adapters.
 
+mod data_dir;
+
+pub use data_dir::lock;
+
 use super::PROGRESS_INTERVAL;
 use crate::adapters::{self, Chosen};
 use anyhow::Context as _;
@@ -15,31 +19,10 @@ use mks_sandbox::{Builtins, PluginCounters, Sandbox, SandboxOptions, ValueAdapte
 use mks_settings::Config;
 use mks_store::rebuild::Copied;
 use mks_store::{Adapters, Engine, OpenError, Options, SwapProgress};
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-
-/// Locks the data directory exclusively. The lock is released when the process exits, even by a crash. A missing
-/// directory is created, with access only for its owner.
-pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
-    made.with_context(|| format!("can't create the data directory {}", data_dir.display()))?;
-    let path = data_dir.join("lock");
-    let file = File::create(&path).with_context(|| format!("can't open {}", path.display()))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(fs::TryLockError::WouldBlock) => anyhow::bail!(
-            "the data directory {} is in use by another process; stop that process, or give this node a directory of \
-             its own",
-            data_dir.display()
-        ),
-        Err(fs::TryLockError::Error(error)) => Err(error).with_context(|| format!("can't lock {}", path.display())),
-    }
-}
 
 /// Starts the WebAssembly sandbox for plugins. The sandbox keeps its caches in the node's data directory.
 pub(super) fn sandbox(

@@ -59,6 +59,7 @@ mod plugin_disks;
 mod plugin_logs;
 mod plugin_uses;
 mod large_plugins;
+mod private_files;
 mod process;
 mod pods;
 mod purging;

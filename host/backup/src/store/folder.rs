@@ -1,4 +1,5 @@
-//! A repository in a folder. A file is written under a temporary name, synced, and then renamed.
+//! A repository in a folder. A file is written under a temporary name, synced, and then renamed. Only its
+//! owner can read it.
 
 use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
@@ -151,7 +152,7 @@ fn write(root: &Path, path: &Path, content: &[u8], publish: fn(&Path, &Path) -> 
             return Err(io::Error::other("a folder of the repository is a symbolic link"));
         }
     }
-    let written = OpenOptions::new().write(true).create_new(true).mode(0o660).open(&temporary).and_then(|mut file| {
+    let written = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|mut file| {
         file.write_all(content)?;
         file.sync_all()?;
         publish(&temporary, &end)
@@ -206,7 +207,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
     }
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     make_folder(parent)?;
-    match DirBuilder::new().mode(0o770).create(folder) {
+    match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != Io::AlreadyExists => Err(error),
         _ => sync_folder(parent),
     }

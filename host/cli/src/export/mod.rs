@@ -37,6 +37,7 @@ use sink::Sink;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Seek as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -184,7 +185,7 @@ impl ExportWriter {
             new
         };
         let mut options = OpenOptions::new();
-        let options = options.write(true).create_new(!args.resume);
+        let options = options.write(true).create_new(!args.resume).mode(0o600);
         let mut file = options.open(&args.file).with_context(|| match args.file.exists() {
             true if args.place.is_some() => format!("{shown} exists and was not changed. Choose another name"),
             true => format!("{shown} exists and was not changed. Choose another name, or continue with --resume"),

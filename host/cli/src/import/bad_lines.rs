@@ -13,6 +13,7 @@ use std::collections::HashSet;
 use std::fs::File;
 use std::hash::BuildHasher as _;
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 /// A line whose puts are in flight. It has one for each sibling.
@@ -51,7 +52,7 @@ impl BadLines {
             "--skip-bad copies lines as they are, and {} names no file of their format. Choose a name such as bad.txt",
             path.display()
         );
-        let file = File::create_new(path).with_context(|| {
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path).with_context(|| {
             format!("can't create {} for bad lines. Choose a file that does not exist yet", path.display())
         })?;
         Ok(Self {

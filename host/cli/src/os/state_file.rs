@@ -10,7 +10,8 @@ use tempfile::NamedTempFile;
 /// The prefix of a token file. A file without it is never overwritten with a token.
 const MARK: &str = "mks-token ";
 
-/// Replaces a file atomically, so that a killed command leaves either the old or the new content.
+/// Replaces a file atomically, so that a killed command leaves either the old or the new content. Only its
+/// owner can read the new file.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     let write = || -> std::io::Result<()> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {

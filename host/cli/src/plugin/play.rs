@@ -2,6 +2,7 @@
 
 use super::parameter_args::ParameterArgs;
 use super::{file, load};
+use crate::os::state_file;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::{Context as _, anyhow, ensure};
@@ -112,7 +113,7 @@ pub(super) fn save(plugin: &Plugin, broken: &Broken, component: &Path) -> anyhow
     ensure!(played?.is_some(), "the history does not fail alone, so the failure depends on earlier calls or on time");
     let is_file = !file::is_stdin(component) && component.is_file() && !component.starts_with("/dev");
     let path = if is_file { component } else { Path::new("plugin") }.with_extension("failed.txt");
-    std::fs::write(&path, &text).with_context(|| format!("can't write {}", path.display()))?;
+    state_file::replace(&path, text.as_bytes())?;
     Ok(Some(path))
 }
 

@@ -32,8 +32,8 @@ pub(super) enum Brake {
     )]
     OldLevel,
     #[error(
-        "No other node has its data. To go on with the readable records, stop the node, run `mks storage rebuild`, and \
-         start it again. Or restore a backup"
+        "No other node has its data. To go on with the readable records, stop the node, run `mks storage rebuild` as \
+         its user, and start it again. Or restore a backup"
     )]
     Alone,
     #[error(
