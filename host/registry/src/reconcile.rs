@@ -107,8 +107,8 @@ struct Reconciler {
     loading: JoinSet<(ResolverHash, Result<(), LoadError>)>,
     files_checked: Instant,
     orphans_at: Option<Instant>,
-    /// The built-in data types of keyspaces for which this binary has no correction.
-    current_types: BTreeSet<ResolverHash>,
+    /// The built-in data types of keyspaces for which this binary has no correction, each with the feature level.
+    current_types: BTreeSet<(ResolverHash, u32)>,
     /// The built-in data types that a correction replaces, and until when running requests may need them.
     replaced_types: BTreeMap<ResolverHash, Instant>,
 }

@@ -15,6 +15,8 @@ use mks_guest_sdk::data_type::{Change, Context, DataType, Documents, Trimming};
 pub use document::{Document, REMOVALS_MAX};
 pub use text::DEPTH_MAX;
 
+const REMEDY: &str = r#"Send a merge patch such as {"state":"open"}, or `replace DOCUMENT`"#;
+
 /// The `json` data type.
 #[derive(Debug)]
 pub struct Json;
@@ -29,7 +31,11 @@ impl DataType for Json {
     fn update(context: &Context, state: &Document, op: &[u8]) -> Result<Change<Document>, String> {
         let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8; save the file in that encoding")?;
         let (json, nulls) = op.strip_prefix("replace").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
-        let json = text::minified(json, r#"Send a merge patch such as {"state":"open"}, or `replace DOCUMENT`"#)?;
+        let json = text::minified(json, REMEDY)?;
+        // RFC 7396 lets any other patch replace the document. So a JSON Patch would, or a patch that is encoded twice.
+        if matches!(nulls, Nulls::Remove) && !json.starts_with('{') {
+            return Err(format!("a patch must be an object, and no JSON Patch (RFC 6902) or other value. {REMEDY}"));
+        }
         // A delta could not say which writes it overrides, so the new state takes its place.
         let mut document = state.clone();
         document.change(context, &json, nulls)?;
@@ -43,8 +49,10 @@ impl DataType for Json {
 
     fn sample(seed: u64) -> Option<Vec<u8>> {
         let mut random = Random::new(seed);
-        let word = if random.one_in(12) { "replace " } else { "" };
-        Some(format!("{word}{}", sample_value(&mut random, 0)).into_bytes())
+        let replaces = random.one_in(12);
+        let json = sample_value(&mut random, 0);
+        let word = if replaces || !json.starts_with('{') { "replace " } else { "" };
+        Some(format!("{word}{json}").into_bytes())
     }
 }
 

@@ -43,7 +43,7 @@ fn it_satisfies_the_laws() {
 }
 
 #[test]
-fn patches_give_the_results_in_appendix_a_of_rfc_7396() {
+fn patches_that_are_objects_give_the_results_in_appendix_a_of_rfc_7396() {
     for [original, patch, result] in [
         [r#"{"a":"b"}"#, r#"{"a":"c"}"#, r#"{"a":"c"}"#],
         [r#"{"a":"b"}"#, r#"{"b":"c"}"#, r#"{"a":"b","b":"c"}"#],
@@ -53,10 +53,6 @@ fn patches_give_the_results_in_appendix_a_of_rfc_7396() {
         [r#"{"a":"c"}"#, r#"{"a":["b"]}"#, r#"{"a":["b"]}"#],
         [r#"{"a":{"b":"c"}}"#, r#"{"a":{"b":"d","c":null}}"#, r#"{"a":{"b":"d"}}"#],
         [r#"{"a":[{"b":"c"}]}"#, r#"{"a":[1]}"#, r#"{"a":[1]}"#],
-        [r#"["a","b"]"#, r#"["c","d"]"#, r#"["c","d"]"#],
-        [r#"{"a":"b"}"#, r#"["c"]"#, r#"["c"]"#],
-        [r#"{"a":"foo"}"#, "null", "null"],
-        [r#"{"a":"foo"}"#, r#""bar""#, r#""bar""#],
         [r#"{"e":null}"#, r#"{"a":1}"#, r#"{"a":1,"e":null}"#],
         ["[1,2]", r#"{"a":"b","c":null}"#, r#"{"a":"b"}"#],
         ["{}", r#"{"a":{"bb":{"ccc":null}}}"#, r#"{"a":{"bb":{}}}"#],
@@ -211,6 +207,10 @@ fn a_bad_operation_is_refused_with_its_cause() {
         ("set a 1", "no JSON"),
         ("{\"a\":1,}", "line 1 column 8"),
         ("{} {}", "trailing"),
+        (r#"[{"op":"replace","path":"/a","value":2}]"#, "must be an object"),
+        ("\u{feff} []", "must be an object"),
+        (r#""{\"a\":2}""#, "must be an object"),
+        ("null", "must be an object"),
         ("{\"a\":NaN}", "no JSON"),
         ("{\"\\ud800\":1}", "no Unicode character"),
         (&nested("{\"a\":", "}", DEPTH_MAX + 1), "64 levels"),

@@ -114,6 +114,13 @@ async fn no_document_is_lost_by_a_misread() {
         let header = format!("content-type: application/{kind}-patch+json");
         assert_eq!(curl(&["-X", method, "-H", &header, "--data", json_patch, &url]).status, 415, "{method} {kind}");
     }
+    for (method, route, kind) in [("POST", "apply", "json"), ("PATCH", "keys", "merge-patch+json")] {
+        let url = cluster.node(1).url(&format!("/v1/keyspaces/orders/{route}/17"));
+        let header = format!("content-type: application/{kind}");
+        let status = |body| curl(&["-X", method, "-H", &header, "--data", body, &url]).status;
+        assert_eq!([json_patch, "[]", "null"].map(status), [415, 400, 400], "{method}");
+    }
+    shell.fails("mks apply 17 '[]' -k orders", 1, &["must be an object"]);
     let untyped = curl(&["-X", "PATCH", "--data", json_patch, &cluster.node(1).url("/v1/keyspaces/orders/keys/17")]);
     assert!(untyped.text().contains("rewrite the body"), "{untyped:?}");
     assert_eq!(shell.succeeds("mks get 17 -k orders"), document);
@@ -124,6 +131,32 @@ async fn no_document_is_lost_by_a_misread() {
         let imported = shell.run(&format!("mks import {file} --dry-run -k orders"));
         assert!([&exported, &imported].iter().all(|run| run.stderr.contains("only some fields")), "{imported:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_is_one_operation() {
+    let (_cluster, shell) = start(1, "").await;
+    shell.succeeds("mks keyspace create tags --datatype or-set");
+    for lines in [r"add a\nadd b\n", r"add a\radd b", r"add a\r\n\r\nadd b"] {
+        shell.fails(&format!("printf '{lines}' | mks apply post - -k tags"), 2, &["several lines"]);
+    }
+    shell.succeeds(r"printf 'add a\r\n\r\n' | mks apply post - -k tags; mks apply post $'add b\nc' -k tags");
+    assert_eq!(shell.succeeds("mks view post -k tags"), r#"["a","b\nc"]"#);
+    shell.fails(r"printf '{}\n{}\n' | mks apply 17 - -k orders", 1, &["no JSON"]);
+    assert_eq!(shell.succeeds(r"printf '{\n}\n' | mks apply 17 - -k orders >&2; mks get 17 -k orders"), "{}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_advice_of_an_import_skips_no_line_that_is_unwritten() {
+    let (_cluster, shell) = start(1, "").await;
+    std::fs::write(shell.path("rows.csv"), "key,value\na,1\nb,no JSON\nc,3,4\nd,5\n").unwrap();
+    let advice = |options: &str| shell.run(&format!("mks import rows.csv {options}")).stderr;
+    assert!(advice("").contains("--from-line 4"));
+    for (options, part) in [("--dry-run", "has written nothing"), ("-k orders", "refused, as in line 3")] {
+        let advice = advice(options);
+        assert!(advice.contains(part) && !advice.contains("--from-line"), "{advice}");
+    }
+    assert!(advice("--dry-run --skip-bad bad.csv").contains("correct them in the input"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -78,11 +78,15 @@ fn invalid_http_requests_are_refused_and_counted() {
 }
 
 #[test]
-fn an_item_of_a_set_keeps_its_line_breaks() {
+fn an_item_of_a_set_has_line_breaks_only_if_it_is_sent_as_bytes() {
     let cluster = Cluster::of(1);
     let _ = mks_json(&cluster.addresses(), &["keyspace", "create", "tags", "--datatype", "or-set"]);
     let url = |route| cluster.node(1).url(&format!("/v1/keyspaces/tags/{route}/post"));
-    assert_eq!(curl(&["--data-binary", "add a\nadd b\n", &url("apply")]).status, 200);
+    for body in ["add a\nadd b", "add a\n", "add a\r"] {
+        assert_eq!(curl(&["--data-binary", body, &url("apply")]).status, 400, "{body:?}");
+    }
+    let bytes = "content-type: application/octet-stream";
+    assert_eq!(curl(&["-H", bytes, "--data-binary", "add a\nadd b\n", &url("apply")]).status, 200);
     let items: Vec<String> = serde_json::from_slice(&curl(&[&url("view")]).stdout).unwrap();
     assert_eq!(items, ["a\nadd b\n"]);
 }

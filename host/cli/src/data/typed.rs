@@ -2,6 +2,7 @@
 
 use super::args::{ConditionArgs, KeyArgs, ReadArgs, WriteArgs};
 use super::put_get::{input, remark_revision, with_revision, with_written};
+use crate::format::lines::is_line_end;
 use crate::rpc::admin::read_admin;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
@@ -112,7 +113,7 @@ pub(crate) struct ApplyArgs {
     /// Operation of the data type, such as `add 3`; `-` reads it from stdin
     #[arg(required_unless_present = "file", allow_negative_numbers = true)]
     operation: Vec<String>,
-    /// Read the operation from a file
+    /// Read one operation from a file
     #[arg(long, conflicts_with = "operation")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -199,26 +200,39 @@ pub(crate) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) ->
     print_answer(&applied.answer, applied_json(&applied), output)
 }
 
-/// Reads the operation. A built-in type takes text, so the line break that ends a file is no part of it there.
+/// Reads the operation. A built-in type takes text, so the line breaks that end a file are no part of it there.
 async fn operation(client: &Client, args: &ApplyArgs) -> Result<Bytes, Failure> {
     let words = args.operation.join(" ");
     let operation = input(args.file.as_deref(), Some(&words))?;
-    let line = operation.strip_suffix(b"\n").filter(|_| args.file.is_some() || words == "-");
+    let has_lines = (args.file.is_some() || words == "-") && operation.iter().copied().any(is_line_end);
     let is_json_patch = is_json_patch(&operation);
-    if line.is_none() && !is_json_patch {
+    if !has_lines && !is_json_patch {
         return Ok(operation);
     }
     let data_type = visible_data_type(client, &args.key.key().keyspace, args.write.common.deadline).await?;
-    if is_json_patch && data_type.as_deref() == Some("json") {
+    match BUILTINS.data_types.iter().map(|builtin| builtin.name).find(|name| Some(*name) == data_type.as_deref()) {
+        Some("json") if is_json_patch => Err(Failure::Usage(
+            "this is a JSON Patch, which documents do not take. Nothing was written; send a merge patch such as \
+             {\"state\":\"paid\"}. To store this array, use `mks put`"
+                .into(),
+        )),
+        Some(name) if name != "json" && has_lines => only_line(&operation),
+        _ => Ok(operation),
+    }
+}
+
+/// The line of a file that must have only one, without its end.
+fn only_line(file: &Bytes) -> Result<Bytes, Failure> {
+    let mut lines = file.split(|byte| is_line_end(*byte)).filter(|line| !line.is_empty());
+    let first = lines.next().unwrap_or_default();
+    if lines.next().is_some() {
         return Err(Failure::Usage(
-            "this is a JSON Patch, which would replace the whole document. Nothing was written; send a merge patch \
-             such as {\"state\":\"paid\"}. To store this array, use `mks put`"
+            "the input has several lines, but `mks apply` sends one operation. Nothing was written; run it for each \
+             line. Give an operation that has a line break as an argument"
                 .into(),
         ));
     }
-    let is_built_in = BUILTINS.data_types.iter().any(|builtin| Some(builtin.name) == data_type.as_deref());
-    let line = line.filter(|_| is_built_in).map(|line| line.strip_suffix(b"\r").unwrap_or(line));
-    Ok(operation.slice_ref(line.unwrap_or(&operation)))
+    Ok(file.slice_ref(first))
 }
 
 pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {

@@ -55,8 +55,8 @@ impl Encoding {
     fn needed_for(cells: [&[u8]; 3], separator: u8) -> Self {
         let [Ok(key), Ok(sort), Ok(value)] = cells.map(std::str::from_utf8) else { return Self::Base64 };
         // A spreadsheet that splits at another separator creates more cells, which a leading apostrophe does not
-        // protect.
-        let others: &[char] = if separator == b',' { &[';', '\t'] } else { &[';', '\t', ','] };
+        // protect. It also misses the quotes around a cell, so a line break begins a row.
+        let others: &[char] = if separator == b',' { &[';', '\t', '\r', '\n'] } else { &[';', '\t', '\r', '\n', ','] };
         let hides_formula = |text: &&str| text.split(others).skip(1).any(is_formula);
         match [key, sort, value] {
             texts if texts.iter().any(hides_formula) => Self::Base64,
@@ -139,6 +139,8 @@ mod tests {
             ("@a", b"\t-2+3", "QGE=,,CS0yKzM=,9,base64\n"),
             ("-inf", b" +A1", "'-inf,,' +A1,9,apostrophe\n"),
             ("k", b"a;=1", "aw==,,YTs9MQ==,9,base64\n"),
+            ("k", b"a\n=1", "aw==,,YQo9MQ==,9,base64\n"),
+            ("k", b"a\r@1", "aw==,,YQ1AMQ==,9,base64\n"),
             ("k", b"\xfb", "aw==,,'+w==,9,base64\n"),
         ] {
             let version = Some(Version { value: value.into(), written: 1, expires_ms: 9, revision: 0 });

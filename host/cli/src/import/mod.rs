@@ -240,12 +240,26 @@ impl Import<'_> {
             return Ok(bad_lines.add(line, &text, &reason)?);
         }
         self.sender.finish().await?;
-        Err(Failure::Local(anyhow!(
-            "{}\n{} keys of earlier lines were written. Correct the line and continue with --from-line {line}, or leave \
-             out bad lines with --skip-bad FILE",
-            problem_text(line, &text, &reason),
-            self.sender.tally.written
-        )))
+        let problem = problem_text(line, &text, &reason);
+        let advice = self.advice_after(line);
+        Err(Failure::Local(anyhow!("{problem}\n{advice}, or leave out bad lines with --skip-bad FILE")))
+    }
+
+    /// What an import that stops at the bad `line` has written, and how to go on without skipping a line.
+    fn advice_after(&self, line: u64) -> String {
+        if self.args.dry_run {
+            return "This dry run has written nothing. Correct the line and run it again".to_owned();
+        }
+        let send::PutCounts { written, failed, failures, .. } = &self.sender.tally;
+        match failures.iter().min() {
+            None => format!(
+                "{written} keys of earlier lines were written. Correct the line and continue with --from-line {line}"
+            ),
+            Some((refused, why)) => format!(
+                "{written} keys of earlier lines were written, and {failed} were refused, as in line {refused}: {why}. \
+                 Correct these lines and run the same import again"
+            ),
+        }
     }
 
     fn bad_line_count(&self) -> u64 {
@@ -364,7 +378,12 @@ impl Import<'_> {
         }
         if *failed == 0 {
             if let (Some(path), true) = (&args.skip_bad, bad > 0) {
-                output.remark(&format!("the bad lines are in {}; correct them and import that file", path.display()));
+                let advice = if args.dry_run {
+                    "correct them in the input, or remove that file before the import"
+                } else {
+                    "correct them and import that file"
+                };
+                output.remark(&format!("the bad lines are in {}; {advice}", path.display()));
             }
             return Ok(());
         }

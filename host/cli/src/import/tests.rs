@@ -57,6 +57,7 @@ fn json_comes_in_lines_in_an_array_or_over_several_lines() {
     for text in [
         format!("{one}\n{other}\n"),
         format!("\u{feff}{one}\r\n\r\n{other}"),
+        format!("{one}\r{other}\r"),
         format!("[{one},{other}]"),
         format!("// keys, of May\n# by hand\n{one} // first\n{other}\n"),
         format!("/* keys,\n of May **/ [{one}, // first\n{other} /* last */]"),
@@ -338,4 +339,31 @@ async fn rows_of_an_open_pipe_are_passed_on_before_more_arrive() {
         drop(input);
         assert!(entries.next().await.is_none());
     }
+}
+
+#[test]
+fn each_kind_of_line_end_gives_the_same_rows_and_line_numbers() {
+    for lines in [
+        [
+            r#"{"key":"a","value":1}"#,
+            "",
+            r#"{"key":"b","value":2}"#,
+            r#"{"key":"c","value":"#,
+            r#"{"key":"d","value":4}"#,
+        ],
+        ["sep=;", "a;1", "b;2", "c;3;3", "d;4"],
+    ] {
+        for end in ["\n", "\r\n", "\r"] {
+            let mut rows = read(lines.join(end));
+            assert!(rows.remove(2).unwrap_err().starts_with("line 4: "), "{end:?}");
+            assert_eq!(rows, good(&["a/=1", "b/=2", "d/=4"]), "{end:?}");
+        }
+    }
+}
+
+#[test]
+fn a_whole_row_leaves_out_empty_columns_without_a_title() {
+    let rows = read_with(b"id,,name,\nc1,,Ada,\nc2,,Bo\nc3,,Cy,x\n", &options("--key id --whole"));
+    assert_eq!(rows[..2], good(&[r#"c1/={"id":"c1","name":"Ada"}"#, r#"c2/={"id":"c2","name":"Bo"}"#]));
+    assert!(rows[2].as_ref().unwrap_err().contains("column 4, which has no title"), "{rows:?}");
 }

@@ -31,15 +31,20 @@ fn unsupported(problem: &str, remedy: &str) -> Refusal {
     Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_BODY", message)
 }
 
-/// A JSON Patch (RFC 6902) is an array. As a merge patch or a value, it would replace the whole document.
+/// A JSON Patch (RFC 6902) is an array. As a value, it would replace the whole document.
 fn refuse_json_patch(headers: &HeaderMap) -> Result<(), Refusal> {
     if content::has_type(headers, JSON_PATCH) { Err(json_patch_refusal()) } else { Ok(()) }
+}
+
+/// The data type refuses a JSON Patch too. But HTTP has a status for it, whatever media type the client has named.
+fn refuse_json_patch_operation(headers: &HeaderMap, operation: &[u8]) -> Result<(), Refusal> {
+    if is_json_patch(operation) { Err(json_patch_refusal()) } else { refuse_json_patch(headers) }
 }
 
 fn json_patch_refusal() -> Refusal {
     let remedy =
         format!(r#"rewrite the body as a merge patch, such as {{"state":"paid"}}, and send it as {MERGE_PATCH}"#);
-    unsupported("the body is a JSON Patch, which would replace the whole document", &remedy)
+    unsupported("the body is a JSON Patch, which documents do not take", &remedy)
 }
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}`, for a document or a plain value.
@@ -93,7 +98,9 @@ pub(crate) async fn apply(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let check_type = |_: &[u8]| if is_json(&handle, &uri, "apply") { refuse_json_patch(&headers) } else { Ok(()) };
+    let check_type = |operation: &[u8]| {
+        if is_json(&handle, &uri, "apply") { refuse_json_patch_operation(&headers, operation) } else { Ok(()) }
+    };
     answer(&handle, apply_body(&handle, &caller, &unread, (&uri, "apply"), (&headers, body), check_type).await)
 }
 
@@ -113,11 +120,9 @@ pub(crate) async fn patch(
                  create NAME --datatype json`",
             )));
         }
-        refuse_json_patch(&headers)?;
+        refuse_json_patch_operation(&headers, patch)?;
         if !content::has_type(&headers, MERGE_PATCH) {
-            // With only another media type, a JSON Patch would pass.
-            let other_type = || unsupported("the body must be a merge patch", &format!("send it as {MERGE_PATCH}"));
-            return Err(if is_json_patch(patch) { json_patch_refusal() } else { other_type() });
+            return Err(unsupported("the body must be a merge patch", &format!("send it as {MERGE_PATCH}")));
         }
         if patch.starts_with(b"replace") {
             let message = "a merge patch must be JSON. Nothing was written; to replace the document, PUT it";

@@ -59,6 +59,8 @@ pub(super) async fn apply_body(
         content::check_charset(headers, &operation)?;
         if NUMERIC_TYPES.contains(&data_type) {
             operation = operation.slice_ref(operation.trim_ascii_end());
+        } else if data_type != "json" {
+            check_one_line(headers, &operation)?;
         }
     }
     check_last(&operation)?;
@@ -69,6 +71,17 @@ pub(super) async fn apply_body(
         convert::applied(handle, reply, &signer)
     };
     Ok(applied_json(attempt_if(conditions, &options, attempt).await?, question.is_some()))
+}
+
+/// Refuses a line break that may end an operation, and would become part of an item.
+fn check_one_line(headers: &HeaderMap, operation: &[u8]) -> Result<(), Fault> {
+    if content::has_type(headers, "application/octet-stream") || !operation.iter().any(|byte| b"\r\n".contains(byte)) {
+        return Ok(());
+    }
+    Err(Fault::invalid(
+        "the body is one operation, so its line break would become part of an item. Nothing was written; send each \
+         operation by itself, without a line break. If the item has one, send it as application/octet-stream",
+    ))
 }
 
 /// The question to answer after an operation. An empty one asks for the whole value.

@@ -3,10 +3,14 @@
 use super::Reconciler;
 use crate::registry::built_in;
 use mks_logic::cluster::{Copies, Entry, Keyspace, PLUGIN_USES_LEVEL, State, TRIM_LEVEL};
-use mks_logic::port::{ResolverHash, Role};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::port::{DataTypes, ResolverHash, Role, TypeError};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// From this feature level on, all `json` keyspaces take only objects as patches.
+const OBJECT_PATCHES_LEVEL: u32 = 9;
 /// How long a node keeps a data type after its keyspaces have got the corrected one. No request runs longer.
 const REPLACED_TYPE_KEPT: Duration = Duration::from_secs(120);
 
@@ -34,21 +38,24 @@ impl Reconciler {
         self.replaced_types.keys().copied().collect()
     }
 
-    /// A keyspace keeps the build of its built-in data type. Those of earlier releases lack trimming and puts,
-    /// and `json` could mix two replacements. So once all members run this release, such a keyspace gets this node's
-    /// build, which reads the same states. A keyspace whose type has documents gets that role then. Every member
-    /// proposes that, and the first proposal takes effect.
+    /// A keyspace keeps the build of its built-in data type. Those of earlier releases lack trimming and puts, and
+    /// `json` could mix two replacements, or take a JSON Patch for a document. So once all members run this release,
+    /// such a keyspace gets this node's build, which reads the same states. A keyspace whose type has documents gets
+    /// that role then. Every member proposes that, and the first proposal takes effect.
     pub(super) async fn correct_types(&mut self, state: &State) {
         for (id, keyspace) in state.keyspaces.iter().filter(|_| state.level >= TRIM_LEVEL) {
             let hash = keyspace.resolver_hash;
-            if keyspace.role != Role::DataType || !self.plugins.is_ready(hash) || !self.is_due(hash) {
+            if !keyspace.typed() || !self.plugins.is_ready(hash) || !self.is_due(hash) {
                 continue;
             }
-            let is_current = state.plugins.contains_key(&hash) || self.current_types.contains(&hash);
-            let correction = if is_current { None } else { self.correction(keyspace).await };
-            self.current_types.extend(Some(hash).filter(|_| !is_current && correction.is_none()));
+            let is_current = state.plugins.contains_key(&hash) || self.current_types.contains(&(hash, state.level));
+            let correction = if is_current { None } else { self.correction(keyspace, state.level).await };
+            self.current_types.extend(Some((hash, state.level)).filter(|_| !is_current && correction.is_none()));
             let resolver_hash = correction.unwrap_or(hash);
-            let role = self.plugins.role_of_type(resolver_hash, state.level);
+            let role = match keyspace.role {
+                Role::DataType => self.plugins.role_of_type(resolver_hash, state.level),
+                role => role,
+            };
             if (resolver_hash, role) == (hash, keyspace.role) {
                 continue;
             }
@@ -61,13 +68,22 @@ impl Reconciler {
         }
     }
 
-    /// This binary's build of a keyspace's data type, if it trims and the keyspace's build does not.
-    async fn correction(&self, keyspace: &Keyspace) -> Option<ResolverHash> {
+    /// This binary's build of a keyspace's data type, if the keyspace's build has a fault that `level` corrects.
+    async fn correction(&self, keyspace: &Keyspace, level: u32) -> Option<ResolverHash> {
         let (name, used) = (keyspace.resolver.clone(), keyspace.resolver_hash);
         self.on_disk(move |plugins| {
             let (_, own, _) = plugins.builtins().plugins().into_iter().find(|(built_in, ..)| *built_in == name)?;
-            (own != used && !plugins.data_types().trims(used) && plugins.data_types().trims(own)).then_some(own)
+            let types = plugins.data_types();
+            let lacks_trimming = || !types.trims(used) && types.trims(own);
+            let misreads_patches = || level >= OBJECT_PATCHES_LEVEL && name == "json" && takes_arrays(types, used);
+            (own != used && (lacks_trimming() || misreads_patches())).then_some(own)
         })
         .await
     }
+}
+
+/// Whether a build of `json` fails to refuse an array as a patch.
+fn takes_arrays(types: &dyn DataTypes, json: ResolverHash) -> bool {
+    let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 1 };
+    !matches!(types.apply(json, (dot, Hlc(1)), &[], &"[]".into()), Err(TypeError::Refused(_)))
 }

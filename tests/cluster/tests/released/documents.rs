@@ -99,9 +99,12 @@ impl Documents {
 }
 
 /// Asserts that the release's keyspace `orders` gets puts, gets, touches and a validator, without a command for that.
+/// It also stops taking an array for a patch.
 pub(super) async fn assert_documents_are_values(cluster: &Cluster) {
     let mks = |command: &str| format!("mks {command} -k orders --deadline 30s");
     until_prints(cluster, &mks("get order"), r#""total":19.90"#).await;
+    until_prints(cluster, &format!("{} 2>&1 || true", mks("apply probe '[]'")), "must be an object").await;
+    succeeds(cluster, &mks("del probe"));
     installs(cluster, r#"mks keyspace alter orders --validator json-schema --param 'schema={"required": ["total"]}'"#);
     fails(cluster, &mks(r#"apply order '{"total": null}'"#), "VALUE_REFUSED");
     succeeds(cluster, &[mks(r#"put new '{"total": 1.0}'"#), mks("touch new --ttl 1h")].join(";"));

@@ -2,6 +2,7 @@
 //! memory at a time. Comments and Markdown's code fences between the objects are skipped.
 
 use super::LINE_BYTES_MAX;
+use crate::format::lines::{LineCounter, is_line_end};
 use anyhow::{Context as _, bail, ensure};
 use std::io::{BufRead as _, BufReader, Read};
 
@@ -17,7 +18,7 @@ const SIBLINGS_MAX: u32 = 16 * mks_logic::replica::SIBLINGS_MAX as u32;
 /// Returns the text of each object, whether it is valid or not.
 pub(crate) struct Splitter<R> {
     input: BufReader<R>,
-    line: u64,
+    line: LineCounter,
     place: SplitterState,
     lists: &'static [&'static str],
     /// A byte that was consumed as the start of a comment, and turned out to start something else.
@@ -48,7 +49,7 @@ impl Nesting {
     fn step(&mut self, byte: u8) {
         match byte {
             // JSON has no line breaks in strings, so a missing quote spoils only its own line.
-            b'\n' => (self.quoted, self.escaped) = (false, false),
+            b'\n' | b'\r' => (self.quoted, self.escaped) = (false, false),
             _ if self.escaped => self.escaped = false,
             b'\\' if self.quoted => self.escaped = true,
             b'"' => self.quoted = !self.quoted,
@@ -66,7 +67,8 @@ impl<R: Read> Splitter<R> {
     /// An outermost object with one of the fields `lists` is an envelope. The splitter returns the elements of that
     /// list, and then the envelope with an empty list.
     pub(crate) const fn new(input: BufReader<R>, lists: &'static [&'static str]) -> Self {
-        Self { input, line: 1, place: SplitterState::Start, lists, held_back: None, bytes_max: LINE_BYTES_MAX }
+        let line = LineCounter::at(1);
+        Self { input, line, place: SplitterState::Start, lists, held_back: None, bytes_max: LINE_BYTES_MAX }
     }
 
     /// Whether the last object was an element of an array, or of an envelope's list.
@@ -80,9 +82,9 @@ impl<R: Read> Splitter<R> {
 
     /// Whether a further line has arrived completely that is neither blank nor a comment.
     pub(crate) fn has_buffered_line(&self) -> bool {
-        let mut lines = self.input.buffer().split_inclusive(|byte| *byte == b'\n');
+        let mut lines = self.input.buffer().split_inclusive(|byte| is_line_end(*byte));
         let has_content = |line: &[u8]| line.trim_ascii().first().is_some_and(|first| !b"#/`".contains(first));
-        lines.any(|line| line.ends_with(b"\n") && has_content(line))
+        lines.any(|line| ends_line(line) && has_content(line))
     }
 
     /// Skips white space, comments, and commas between the elements of an array. Returns the next byte.
@@ -104,7 +106,7 @@ impl<R: Read> Splitter<R> {
     pub(crate) fn next_object(&mut self) -> anyhow::Result<Option<(u64, Vec<u8>)>> {
         loop {
             let next = self.skip_to_content()?;
-            let line = self.line;
+            let line = self.line.number;
             let text = match (next, &mut self.place) {
                 (None, SplitterState::Start | SplitterState::Lines) => return Ok(None),
                 (None, _) => bail!("line {line}: the file ends before its array does; is it complete?"),
@@ -120,7 +122,8 @@ impl<R: Read> Splitter<R> {
                 (Some(b']'), SplitterState::Array) => {
                     self.consume(b']');
                     self.place = SplitterState::Lines;
-                    ensure!(self.skip_to_content()?.is_none(), "line {}: text follows the end of the array", self.line);
+                    let rest = self.skip_to_content()?;
+                    ensure!(rest.is_none(), "line {}: text follows the end of the array", self.line.number);
                     return Ok(None);
                 }
                 (Some(b']'), SplitterState::List(envelope)) => {
@@ -140,18 +143,18 @@ impl<R: Read> Splitter<R> {
     }
 
     fn peek(&mut self) -> anyhow::Result<Option<u8>> {
-        Ok(self.input.fill_buf().with_context(|| format!("can't read line {}", self.line))?.first().copied())
+        Ok(self.input.fill_buf().with_context(|| format!("can't read line {}", self.line.number))?.first().copied())
     }
 
     fn consume(&mut self, byte: u8) {
-        self.line += u64::from(byte == b'\n');
+        self.line.pass(byte);
         self.input.consume(1);
     }
 
     fn skip_comment(&mut self, first: u8) -> anyhow::Result<()> {
         self.consume(first);
         match (first, self.peek()?) {
-            (b'#', _) | (b'/', Some(b'/')) => self.skip_while(|byte| !b"\r\n".contains(&byte)),
+            (b'#', _) | (b'/', Some(b'/')) => self.skip_while(|byte| !is_line_end(byte)),
             // A fence may name a language. JSON on the same line is content.
             (b'`', Some(b'`')) => self.skip_while(|byte| byte == b'`' || byte.is_ascii_alphanumeric()),
             (b'/', Some(b'*')) => self.skip_block_comment(),
@@ -170,7 +173,7 @@ impl<R: Read> Splitter<R> {
     }
 
     fn skip_block_comment(&mut self) -> anyhow::Result<()> {
-        let line = self.line;
+        let line = self.line.number;
         self.consume(b'*');
         let mut previous = 0;
         while let Some(byte) = self.peek()? {
@@ -197,10 +200,10 @@ impl<R: Read> Splitter<R> {
                 let is_outside = nesting.depth == 0 && !nesting.quoted;
                 has_ended = match byte {
                     b',' | b']' => in_array && is_outside,
-                    b'\n' => !in_array && nesting.depth == 0,
+                    b'\n' | b'\r' => !in_array && nesting.depth == 0,
                     // Nested objects are indented. An unindented brace starts the next object, so the previous line was
                     // truncated.
-                    b'{' => !in_array && text.ends_with(b"\n"),
+                    b'{' => !in_array && ends_line(&text),
                     b'#' | b'/' | b'`' => is_outside && text.trim_ascii_end().ends_with(b"}"),
                     _ => false,
                 };
@@ -211,7 +214,7 @@ impl<R: Read> Splitter<R> {
                 enters_list = starts_list && self.lists.iter().any(|name| ends_with_field(&text, name));
                 nesting.step(byte);
                 text.push(byte);
-                self.line += u64::from(byte == b'\n');
+                self.line.pass(byte);
                 if enters_list {
                     break;
                 }
@@ -244,6 +247,10 @@ impl<R: Read> Splitter<R> {
         );
         Ok(allowed)
     }
+}
+
+fn ends_line(text: &[u8]) -> bool {
+    text.last().copied().is_some_and(is_line_end)
 }
 
 /// Whether the value of the field `name` follows `text`.

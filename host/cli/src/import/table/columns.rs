@@ -83,8 +83,7 @@ impl Columns {
                  with --key and --value, by title or number, or store whole rows with --key and --whole"
             ),
         };
-        let names: BTreeSet<&String> = titles.iter().filter(|title| !title.is_empty()).collect();
-        ensure!(value.is_some() || names.len() == count, "--whole needs a different title for each column: {shown}");
+        ensure!(value.is_some() || are_distinct(&titles), "--whole needs a different title for each column: {shown}");
         let spaced = has_title_row && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
         let base64 = options.base64.clone();
         Ok(Self {
@@ -169,12 +168,24 @@ impl Columns {
     }
 
     /// Encodes a row as a JSON object. All cells become strings, so that `007` keeps its zeros.
+    ///
+    /// A spreadsheet still writes the separators of a column that was cleared, so an empty one needs no title.
     fn object(&self, row: &ByteRecord) -> Result<Bytes, String> {
-        let member = |(at, title): (usize, &String)| {
-            let cell = Value::from(String::from_utf8_lossy(&self.cell(row, at)?));
-            Ok(format!("{}:{cell}", Value::from(title.as_str())))
-        };
-        let members = self.titles.iter().enumerate().map(member).collect::<Result<Vec<_>, String>>()?;
+        let mut members = Vec::new();
+        for (at, title) in self.titles.iter().enumerate() {
+            if !title.is_empty() {
+                let cell = Value::from(String::from_utf8_lossy(&self.cell(row, at)?));
+                members.push(format!("{}:{cell}", Value::from(title.as_str())));
+            } else if row.get(at).is_some_and(|cell| !cell.trim_ascii().is_empty()) {
+                return Err(format!("has a value in column {}, which has no title. Name all with --columns", at + 1));
+            }
+        }
         Ok(format!("{{{}}}", members.join(",")).into())
     }
+}
+
+/// Whether no title occurs twice. Empty ones do not count.
+fn are_distinct(titles: &[String]) -> bool {
+    let mut seen = BTreeSet::new();
+    titles.iter().all(|title| title.is_empty() || seen.insert(title))
 }

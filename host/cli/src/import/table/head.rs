@@ -1,11 +1,12 @@
 //! Detects from the first lines of a table where the table starts and which separator it uses.
 
+use crate::format::lines::read_line;
 use crate::import::options::{Options, Quotes, TitleRow};
 use crate::import::text::Text;
 use crate::ui::terminal::excerpt;
 use crate::ui::units::VALUE_BYTES_MAX;
 use anyhow::{Context as _, bail, ensure};
-use std::io::{BufRead as _, Read as _};
+use std::io::Read as _;
 
 /// The maximum size of a row: the largest value and its keys, if every byte is a quote that CSV doubles.
 pub(in crate::import) const ROW_BYTES_MAX: u64 = 2 * (VALUE_BYTES_MAX + (1 << 20));
@@ -35,9 +36,8 @@ impl TableHead {
             if is_pipe && has_row && input.buffer().is_empty() {
                 break;
             }
-            let mut line = Vec::new();
-            let length = input.by_ref().take(ROW_BYTES_MAX).read_until(b'\n', &mut line);
-            let length = length.context("can't read the file")? as u64;
+            let line = read_line(&mut input.by_ref().take(ROW_BYTES_MAX)).context("can't read the file")?;
+            let length = line.len() as u64;
             let number = lines.len() + 1;
             ensure!(length < ROW_BYTES_MAX, "line {number} is longer than {ROW_BYTES_MAX} bytes: {}", excerpt(&line));
             if length == 0 {

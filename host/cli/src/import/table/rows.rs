@@ -4,6 +4,7 @@ use super::columns::Columns;
 use super::escapes;
 use super::head::{ROW_BYTES_MAX, TableHead};
 use crate::format::export_csv::{self, Content};
+use crate::format::lines::{LineCounter, is_line_end};
 use crate::import::options::{Format, Options, Quotes};
 use crate::import::text::{Raw, Text};
 use crate::import::{EntryContent, InputEntry, PARTIAL_VALUES};
@@ -27,8 +28,8 @@ pub(in crate::import) struct Rows {
     columns: Columns,
     /// The first row, if it is data and has not been returned yet.
     first: Option<Row>,
-    /// The reader's current line number.
-    line: u64,
+    /// The reader's current line.
+    line: LineCounter,
 }
 
 /// Records the bytes that the CSV reader consumes, to recover the original text and line number of each row.
@@ -77,9 +78,10 @@ impl Rows {
         // Append a newline, so that only a row with an unclosed quote reaches the end of the input.
         let input = Box::new(Cursor::new(text).chain(input).chain(&b"\n"[..]));
         let reader = dialect.from_reader(RecordingReader { input, unused: VecDeque::new(), has_ended: false });
-        let line = 1 + skipped as u64;
+        let start = 1 + skipped as u64;
+        let line = LineCounter::at(start);
         let columns = Columns::default();
-        let mut rows = Self { title: Vec::new(), start: line, reader, separator, quotes, columns, first: None, line };
+        let mut rows = Self { title: Vec::new(), start, reader, separator, quotes, columns, first: None, line };
         let Some(first) = rows.row()? else { return Ok(None) };
         // The columns depend on how the first row is split, so that row can't be left out as a bad line.
         let cells =
@@ -113,19 +115,19 @@ impl Rows {
     /// The next row that is not blank.
     fn row(&mut self) -> anyhow::Result<Option<Row>> {
         let mut cells = ByteRecord::new();
-        let lines = |bytes: &[u8]| bytes.split(|byte| *byte == b'\n').count() as u64 - 1;
-        let is_text = |byte: &u8| !matches!(byte, b'\r' | b'\n');
+        let is_text = |byte: &u8| !is_line_end(*byte);
         loop {
             let begin = self.reader.position().byte();
-            if !self.reader.read_byte_record(&mut cells).with_context(|| format!("line {}", self.line))? {
+            if !self.reader.read_byte_record(&mut cells).with_context(|| format!("line {}", self.line.number))? {
                 return Ok(None);
             }
             let length = (self.reader.position().byte() - begin) as usize;
             let read: Vec<u8> = self.reader.get_mut().unused.drain(..length).collect();
             let start = read.iter().position(is_text).unwrap_or(0);
             let end = read.iter().rposition(is_text).map_or(0, |last| last + 1);
-            let line = self.line + lines(&read[..start]);
-            self.line += lines(&read);
+            read[..start].iter().for_each(|byte| self.line.pass(*byte));
+            let line = self.line.number;
+            read[start..].iter().for_each(|byte| self.line.pass(*byte));
             let is_blank = cells.as_slice().is_empty() || cells.len() == 1 && cells[0].trim_ascii().is_empty();
             if !is_blank {
                 let is_open = self.reader.get_ref().has_ended;
@@ -174,7 +176,8 @@ impl Rows {
     fn swallows_rows(&self, text: &[u8]) -> bool {
         let is_row = |line: &[u8]| line.split(|byte| *byte == self.separator).count() == self.columns.count;
         let is_prose = || !self.columns.spaced && text.windows(2).any(|pair| pair == [self.separator, b' ']);
-        text.contains(&b'\n') && text.split(|byte| *byte == b'\n').all(is_row) && !is_prose()
+        let end = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+        text.contains(&end) && text.split(|byte| *byte == end).all(is_row) && !is_prose()
     }
 }
 
