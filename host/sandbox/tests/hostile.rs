@@ -348,7 +348,7 @@ fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
     }
     let calls = |sandbox: &Sandbox| sandbox.counters().resolvers.iter().find(|r| r.hash == hash).map(|r| r.calls);
     let Err(ResolveError::Failed(said)) = sandbox.resolve(hash, &conflicts(1)) else { panic!("it is suspended") };
-    assert!(said.contains("suspended") && said.contains("unreachable"), "{said}");
+    assert!(said.contains("suspended") && !said.contains("unreachable"), "{said}");
     assert_eq!(calls(&sandbox), Some(5));
     let suspended = sandbox.suspended();
     assert!(matches!(&suspended[..], [(h, reason)] if *h == hash && reason.contains("5 failures")), "{suspended:?}");

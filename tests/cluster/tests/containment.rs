@@ -25,11 +25,7 @@ pub(crate) async fn assert_load_unaffected(others: Load, client: &Client) {
 /// Triggers resolver failures in the keyspace "docs" until all nodes have quarantined the plugin. Asserts that both
 /// versions of each key are kept.
 pub(crate) async fn trigger_quarantine(cluster: &Cluster, plugin: &str, bytes: usize) {
-    trigger_quarantine_from(cluster, plugin, bytes, 0).await;
-}
-
-/// The same, with keys whose names have numbers from `number` on.
-async fn trigger_quarantine_from(cluster: &Cluster, plugin: &str, bytes: usize, mut number: usize) {
+    let mut number = 0;
     let is_quarantined = async |cluster: &Cluster| {
         let name = format!("{bytes}-{number}");
         number += 1;
@@ -64,20 +60,14 @@ async fn a_failing_resolver_is_quarantined_without_affecting_other_clients() {
     }
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", "wild"]));
     wait_resolver(&cluster, "docs", "wild@1.0.0").await;
-    let mut times = 0;
-    for (bytes, _, expected) in FAILURES {
-        // The reason names only the last failure. That may be on a key of an earlier round, which a repair has merged.
-        for attempt in 0.. {
-            trigger_quarantine_from(&cluster, "wild@1.0.0", bytes, attempt * 10_000).await;
-            times += 1;
-            let reason = shown(&cluster, 3, "wild@1.0.0").unwrap()["quarantine"]["reason"].to_string();
-            assert!(reason.contains("5 failures within a minute") && attempt < 5, "not {expected:?}: {reason}");
-            assert_eq!(quarantines(&cluster), times, "one entry for all nodes");
-            done(&ask(&cluster, 2, &["plugin", "alter", "wild", "--release"]));
-            if reason.contains(expected) {
-                break;
-            }
-        }
+    for (times, (bytes, _, expected)) in (1..).zip(FAILURES) {
+        trigger_quarantine(&cluster, "wild@1.0.0", bytes).await;
+        let reason = shown(&cluster, 3, "wild@1.0.0").unwrap()["quarantine"]["reason"].to_string();
+        assert!(reason.contains("5 failures within a minute") && !reason.contains(expected), "{reason}");
+        let log = done(&ask(&cluster, 3, &["plugin", "logs", "wild"])).to_string();
+        assert!(log.contains(expected), "not {expected:?}: {log}");
+        assert_eq!(quarantines(&cluster), times, "one entry for all nodes");
+        done(&ask(&cluster, 2, &["plugin", "alter", "wild", "--release"]));
     }
 
     // The next resolver of the keyspace still finds all versions.

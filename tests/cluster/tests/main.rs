@@ -22,6 +22,7 @@ mod data_types;
 mod deleting;
 mod demo;
 mod deploy;
+mod disclosure;
 mod dns;
 mod documents;
 mod dropping;

@@ -219,7 +219,8 @@ async fn a_merging_resolver_is_upgraded_and_its_failures_keep_all_siblings() {
     }
     let plugin = shown(&cluster, 2, "fragile@1.0.0").unwrap();
     assert_eq!(plugin["here"]["failures"], Value::from(10));
-    assert!(plugin["quarantine"]["reason"].to_string().contains("merged value has 100000 bytes"), "{plugin}");
+    let log = done(&ask(&cluster, 2, &["plugin", "logs", "fragile@1.0.0"])).to_string();
+    assert!(log.contains("merged value has 100000 bytes"), "{log}");
 
     done(&ask(&cluster, 1, &["keyspace", "alter", "lists", "--resolver", "lines@0.1.0"]));
     merged_by(&cluster, "lists", "lines@0.1.0").await;

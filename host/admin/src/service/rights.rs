@@ -2,6 +2,7 @@
 //! may not see.
 
 use mks::security::{Action, Caller};
+use mks::service::disclosure::HIDDEN_REASON;
 use mks_format::fault::Fault;
 use mks_format::warning::Code;
 use mks_logic::cluster::Entry;
@@ -37,13 +38,20 @@ pub(super) fn name_of(definition: Option<&KeyspaceDefinition>) -> &str {
 
 /// Filters the node's status by the caller's access rights. A caller who lacks the `observe` right sees only the fields
 /// needed to route requests.
-pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusResponse {
+pub(super) fn visible_status(caller: &Caller, mut status: StatusResponse) -> StatusResponse {
     let state = caller.state();
     let permit = caller.permit(&state);
+    // These samples are keys of any keyspace.
+    if let Some(shadow) = status.store.as_mut().and_then(|store| store.shadow.as_mut())
+        && !state.keyspaces.values().all(|keyspace| permit.shows(Right::Read, &keyspace.name))
+    {
+        shadow.samples.clear();
+    }
     if permit.shows(Right::Observe, "") {
         return status;
     }
-    let StatusResponse { node, cluster, epoch, version, ready, not_ready, backups, .. } = status;
+    let StatusResponse { node, cluster, epoch, version, ready, backups, .. } = status;
+    let not_ready = if ready { "" } else { "only a user with the right `observe` sees why" }.to_owned();
     let BackupStatus { mut restores, mut opened_early, level, .. } = backups.unwrap_or_default();
     restores.retain(|restore| permit.shows_keyspace(&restore.keyspace));
     opened_early.retain(|keyspace, _| permit.shows_keyspace(keyspace));
@@ -66,13 +74,17 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     }
 }
 
-/// Hides the example conflicts of keyspaces that the caller may not read, because they contain keys and values.
+/// Hides the example conflicts and the failures of shadows in keyspaces that the caller may not read, because they
+/// contain keys and values.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);
     for shadow in plugins.into_iter().flat_map(|plugin| &mut plugin.shadows) {
         if !permit.shows(Right::Read, &shadow.keyspace) {
             shadow.samples.clear();
+            if !shadow.failure.is_empty() {
+                HIDDEN_REASON.clone_into(&mut shadow.failure);
+            }
         }
     }
 }

@@ -87,7 +87,9 @@ pub enum Refusal {
         waits: Vec<NodeId>,
     },
     /// The plugin failed too often, and is stopped on all nodes.
-    #[error("{plugin} is in quarantine: {reason}. `mks plugin alter {plugin} --release` lets it run again")]
+    ///
+    /// The text lacks the reason, which needs the right `observe`.
+    #[error("{plugin} is in quarantine. `mks plugin list` says why, and `mks plugin alter {plugin} --release` ends it")]
     PluginQuarantined {
         /// The plugin's `name@version`.
         plugin: String,

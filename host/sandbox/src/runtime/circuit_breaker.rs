@@ -74,10 +74,20 @@ struct RecentFailures {
 
 impl CircuitBreaker {
     /// Records a failure at `now`, and suspends the plugin if the thresholds are reached.
-    pub(crate) fn record(&self, now: Instant, origin: FailureOrigin<'_>, reason: &str) {
+    ///
+    /// `error` may quote a stored value. So only the node's log gets it, and not the reason of the suspension, which
+    /// observers and the clients of other keyspaces see.
+    pub(crate) fn record(&self, now: Instant, origin: FailureOrigin<'_>, error: &str) {
+        if self.count_failure(now, origin, "which `mks plugin logs` shows") {
+            tracing::warn!(error, "a plugin is suspended after this failure");
+        }
+    }
+
+    /// Returns whether this failure suspends the plugin. `detail` ends the reason of that suspension.
+    fn count_failure(&self, now: Instant, origin: FailureOrigin<'_>, detail: &str) -> bool {
         let FailureOrigin { keys, connection, input_bytes } = origin;
         if input_bytes > SMALL_INPUT_BYTES {
-            return;
+            return false;
         }
         let mut recent = self.recent.lock();
         let is_expired = |then: &Instant| now.saturating_duration_since(*then) >= WINDOW;
@@ -95,10 +105,12 @@ impl CircuitBreaker {
             connections.insert(connection, now);
         }
         let is_general = connection.is_none() || connections.len() >= CONNECTIONS_MIN;
-        if failures.len() >= FAULTS_MAX && is_general && recent.reason.is_none() {
-            recent.reason = Some(format!("{FAULTS_MAX} failures within a minute, the last one: {reason}"));
+        let suspends = failures.len() >= FAULTS_MAX && is_general && recent.reason.is_none();
+        if suspends {
+            recent.reason = Some(format!("{FAULTS_MAX} failures within a minute, {detail}"));
             self.suspended.store(true, Ordering::Release);
         }
+        suspends
     }
 
     /// Runs the plugin call `call` and records its CPU time, because a slow call blocks the event loop. `conflicts`
@@ -130,11 +142,8 @@ impl CircuitBreaker {
         }
         recent.slow.clear();
         drop(recent);
-        self.record(
-            now,
-            FailureOrigin::default(),
-            &format!("it is slow, and blocked all keyspaces for {} ms within a second", all.as_millis()),
-        );
+        let detail = format!("as it is slow, and blocked all keyspaces for {} ms within a second", all.as_millis());
+        self.count_failure(now, FailureOrigin::default(), &detail);
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
@@ -177,11 +186,8 @@ mod tests {
                 &format!("trap {i}"),
             );
         }
-        assert!(
-            circuit_breaker.reason().expect("suspended").contains("5 failures within a minute, the last one: trap 4")
-        );
-        circuit_breaker.record(later, FailureOrigin::default(), "another");
-        assert!(circuit_breaker.reason().expect("suspended").contains("trap 4"), "the first reason stays");
+        let reason = circuit_breaker.reason().expect("suspended");
+        assert!(reason.contains("5 failures within a minute") && !reason.contains("trap"), "{reason}");
         circuit_breaker.reset();
         circuit_breaker.record(later, FailureOrigin::default(), "another");
         assert!(!circuit_breaker.is_suspended());

@@ -47,9 +47,9 @@ fn shadow(stats: &ShadowStats) -> Option<String> {
     let ShadowStats { engine, state, reason, differing, .. } = stats;
     if *differing > 0 {
         return Some(format!(
-            "the shadow of the store, on {engine}, differs from it in {differing} of {} compared entries, first: {}",
-            stats.compared,
-            stats.samples.join("; ")
+            "the shadow of the store, on {engine}, differs from it in {differing} of {} compared entries. The log \
+             names the first",
+            stats.compared
         ));
     }
     let what = match state {

@@ -5,6 +5,7 @@ use crate::service::disclosure::Disclosure;
 use mks_format::fault::Fault;
 use mks_logic::cluster::access::Right;
 use mks_logic::cluster::{Feature, Keyspace};
+use mks_logic::model::id::Key;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
 use mks_logic::protocol::request::Request;
@@ -46,14 +47,16 @@ impl Checker<'_> {
         self.batch_when(items, request.options)
     }
 
-    /// Decides which current values the failed conditions of `request` return. A request without a batch gets its value
-    /// only if that has at most `single_bytes_max` bytes.
+    /// Decides what the reply to `request` shows of stored values. The failed condition of a request without a batch
+    /// returns its value only if that has at most `single_bytes_max` bytes.
     pub fn disclosure(self, request: &Request, single_bytes_max: usize) -> Disclosure {
-        let shows = |keyspace: &Keyspace| {
-            keyspace.kind().has(Feature::Get)
-                && self.permit.is_none_or(|permit| permit.shows(Right::Read, &keyspace.name))
+        let keyspace = |key: &Key| self.state.keyspaces.get(&key.keyspace);
+        let enforced = self.permit.filter(|permit| permit.enforces());
+        let may_read = |key: &Key| {
+            enforced.is_none_or(|permit| keyspace(key).is_some_and(|found| permit.shows(Right::Read, &found.name)))
         };
-        Disclosure::of(request, single_bytes_max, |key| self.state.keyspaces.get(&key.keyspace).is_some_and(shows))
+        let has_gets = |key: &Key| keyspace(key).is_some_and(|found| found.kind().has(Feature::Get));
+        Disclosure::of(request, single_bytes_max, may_read, has_gets)
     }
 }
 
