@@ -1,5 +1,6 @@
 //! Tracks the state of each peer, and dispatches all input from peers: messages, link changes and gossip.
 
+use super::requests::dedup::DedupAsk;
 use super::shared::context::context;
 use super::{Node, Step, Waiter};
 use crate::cluster::MEMORY_FULL_LEVEL;
@@ -62,7 +63,9 @@ impl Node {
             }
             Message::Relay { coordinator, next, write } => self.serve_relay(step, coordinator, &next, *write),
             Message::Listed { tag, outcome } => self.on_listed(step, tag, from, outcome),
-            Message::Dedup { tag, key, id, claim } => self.serve_dedup(step, from, tag, key, id, claim),
+            Message::Dedup { tag, key, id, claim, epoch } => {
+                self.serve_dedup(step, from, tag, DedupAsk { key, id, claim, epoch });
+            }
             Message::Written { tag, outcome } => self.on_written(step, tag, from, &outcome),
             Message::Found { tag, outcome } if self.scrub.is_fetching(tag) => {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.on_answer(cx, neighbors, tag, from, outcome));

@@ -130,6 +130,7 @@ impl Node {
             Some(OpKind::Write { .. }) => self.retimestamp(step, tag, Hlc::ZERO),
             Some(OpKind::Read(_)) => self.reread(step, tag),
             Some(OpKind::List(_)) => self.relist(step, tag),
+            Some(OpKind::Dedup(_)) => self.restart_dedup(step, tag),
             _ => {}
         }
     }

@@ -21,6 +21,9 @@ use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use bytes::Bytes;
 
+/// From this feature level on, the search for a receipt names its epoch, and owners that know a later ring refuse it.
+pub const DEDUP_EPOCH_LEVEL: u32 = 9;
+
 /// Correlates an answer with its request. The node that sends the request chooses the tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Tag(pub u64);
@@ -75,6 +78,9 @@ pub enum Message {
         /// The timestamp of the retried CRDT operation. The owner promises to reject any delayed attempt of that
         /// operation with an earlier timestamp.
         claim: Hlc,
+        /// The epoch in which the coordinator has chosen whom to ask. An owner that knows a later ring answers
+        /// [`WriteOutcome::StaleEpoch`]. `None` unless both nodes support [`DEDUP_EPOCH_LEVEL`].
+        epoch: Option<Epoch>,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
     StoreHint {
@@ -236,7 +242,7 @@ pub enum WriteOutcome {
         /// The latest timestamp in the record.
         latest: Hlc,
     },
-    /// The write was created in an old epoch, from which the owner no longer accepts writes.
+    /// The owner no longer accepts writes of the request's epoch. For [`Message::Dedup`]: the ring has changed since.
     StaleEpoch {
         /// The current cluster epoch on the node that rejected the request.
         current: Epoch,

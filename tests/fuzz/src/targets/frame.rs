@@ -125,7 +125,7 @@ pub(super) fn messages() -> Vec<Message> {
             repeated_in: None,
         },
         relay(tag),
-        Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9) },
+        Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9), epoch: Some(Epoch(3)) },
         Message::Written { tag, outcome: WriteOutcome::Stored },
         Message::Written { tag, outcome: WriteOutcome::StaleTimestamp { latest: Hlc(9) } },
         Message::Written { tag, outcome: WriteOutcome::StaleEpoch { current: Epoch(9) } },

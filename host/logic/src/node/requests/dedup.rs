@@ -24,6 +24,10 @@
 //! replica that does not answer. So does a member that has lost its receipts in a rebuild, and for a write without
 //! an fsync one whose machine has restarted.
 //!
+//! A coordinator that lags behind the epoch log does not know all owners. So a replica that knows a later ring refuses
+//! to answer, and the check starts again once the coordinator has caught up. There is such a replica, because a new
+//! owner coordinates no causal write until it has fetched the partition from old owners that know of the move.
+//!
 //! In a regional keyspace, the check asks the replicas of all regions. If the client names one region in all attempts,
 //! only the owners there can have applied one. The check then asks only that region, so it also works during a cut.
 
@@ -32,6 +36,7 @@ mod suspects;
 mod serve;
 
 pub(crate) use claims::Claims;
+pub(crate) use serve::DedupAsk;
 
 use crate::coordinator::retry::made_ms;
 use crate::index::receipt::ReceiptId;
@@ -46,7 +51,7 @@ use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
-use crate::protocol::message::{Message, Tag, WriteOutcome};
+use crate::protocol::message::{DEDUP_EPOCH_LEVEL, Message, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -78,6 +83,8 @@ pub(crate) struct DedupOp {
     claim: Hlc,
     /// How many claims this request has made.
     claims: u8,
+    /// The epoch in which the replicas were chosen.
+    epoch: Epoch,
     unanswered: BTreeSet<NodeId>,
     /// How many owners have no trace of another attempt.
     clear_owners: usize,
@@ -128,6 +135,7 @@ impl Node {
             id,
             claim: Hlc::ZERO,
             claims: 0,
+            epoch: began,
             unanswered,
             clear_owners: 0,
             is_gone: false,
@@ -144,7 +152,9 @@ impl Node {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         if let OpKind::Dedup(op) = &mut taken.kind {
+            op.epoch = self.view.state.epoch;
             op.unanswered = self.may_have_applied(step, &op.key, &op.request);
+            op.clear_owners = 0;
             let is_first = op.claims == 0 && !op.request.retried && !self.may_be_fenced(&op.request, op.id);
             op.claim = if is_first { Hlc::ZERO } else { claim };
             op.claims += 1;
@@ -152,6 +162,14 @@ impl Node {
         let tag = self.next_tag();
         self.ops.insert(tag, taken);
         self.send_claim(step, tag);
+    }
+
+    /// Starts the check again with the replicas of the current ring. That does not count towards [`CLAIMS_MAX`].
+    pub(crate) fn restart_dedup(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        op.claims -= 1;
+        let above = op.claim;
+        self.start_claim(step, tag, above);
     }
 
     /// Whether a first attempt may go on without the replicas that have not answered.
@@ -169,16 +187,18 @@ impl Node {
         if !op.is_gone && self.has_heard_enough(step.now.mono_us, op) {
             return self.finish_dedup(step, tag, None);
         }
-        let (key, id, claim) = (op.key.clone(), op.id, op.claim);
+        let (key, id, claim, epoch) = (op.key.clone(), op.id, op.claim, op.epoch);
         // Ask this node's own replica last. It may answer at once, and that answer may end the operation before the
         // other replicas were asked.
         let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.view.me);
         self.ops.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
         for replica in replicas {
+            let key = key.clone();
+            let epoch = self.view.supports(replica, DEDUP_EPOCH_LEVEL).then_some(epoch);
             if replica != self.view.me {
-                self.send(step, replica, Message::Dedup { tag, key: key.clone(), id, claim });
-            } else if let Err(outcome) = self.dedup_local(step, JobFor::Own(tag), key.clone(), id, claim) {
+                self.send(step, replica, Message::Dedup { tag, key, id, claim, epoch });
+            } else if let Err(outcome) = self.dedup_local(step, JobFor::Own(tag), DedupAsk { key, id, claim, epoch }) {
                 self.dedup_answered(step, tag, self.view.me, &outcome);
             }
         }
@@ -214,6 +234,10 @@ impl Node {
                     WriteOutcome::StaleTimestamp { .. } => {
                         self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
                     }
+                    WriteOutcome::StaleEpoch { current } if *current > self.view.state.epoch => {
+                        self.ops.awaiting_epoch.insert(tag, *current);
+                    }
+                    WriteOutcome::StaleEpoch { .. } => self.restart_dedup(step, tag),
                     // The answer does not show whether the replica has applied the write. A timer will ask again.
                     _ => {}
                 }

@@ -29,15 +29,22 @@ impl RingDigests {
         }
     }
 
-    /// Returns the digest of the previous ring if `epoch` is this node's previous epoch. Otherwise returns the digest
-    /// of the current ring.
+    /// Whether `epoch` is the current or the previous epoch of this process. A process that has just started, or has
+    /// skipped epochs, does not know the one before the current one.
+    pub(crate) fn knows(&self, epoch: Epoch) -> bool {
+        epoch == self.now.0 || epoch == self.before.0
+    }
+
+    /// The digest of the ring of an epoch that this process [knows](Self::knows).
     pub(crate) fn of(&self, epoch: Epoch) -> RingDigest {
+        debug_assert!(self.knows(epoch), "peers would take the digest of another epoch for a fork");
         if epoch == self.before.0 { self.before.1 } else { self.now.1 }
     }
 
     pub(crate) fn compare(&self, epoch: Epoch, theirs: RingDigest) -> RingMatch {
-        let known = [self.now, self.before].iter().any(|(known, _)| *known == epoch);
-        match (theirs == self.of(epoch), known) {
+        let known = self.knows(epoch);
+        let ours = if known { self.of(epoch) } else { self.now.1 };
+        match (theirs == ours, known) {
             (true, _) => RingMatch::Same,
             (false, true) => RingMatch::Other,
             (false, false) => RingMatch::Unknown,

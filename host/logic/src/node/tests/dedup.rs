@@ -2,10 +2,10 @@
 
 use super::backups::{cluster, put, run};
 use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
-use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, LEVEL, State};
+use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, Keyspace, LEVEL, State};
 use crate::coordinator::retry::uuid_v7;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
-use crate::model::id::{Key, NodeId};
+use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -13,14 +13,15 @@ use crate::node::test_cluster::TestCluster;
 use crate::port::{Durability, TypeError};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
-use crate::protocol::event::{Effect, Input};
+use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::job::{ApplyAction, Job, Outcome};
-use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::protocol::message::{DEDUP_EPOCH_LEVEL, Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::protocol::timing::DiskDelay;
-use crate::testing::{CARTS, TALLIES, done, formed, key, non_owner, version};
+use crate::testing::{CARTS, TALLIES, done, formed, key, non_owner, owners, version};
 use bytes::Bytes;
+use std::sync::Arc;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -152,7 +153,7 @@ fn a_first_attempt_ends_when_a_retry_on_another_node_claims_it() {
     let mut solo = solo();
     let first = solo.submit(add(false));
     let claim = Hlc::from_ms(solo.now.wall_ms);
-    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim });
+    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim, epoch: None });
     let job = own_write(&out).0;
     let answer = solo.feed(done(job, Outcome::Written(none())));
     assert!(matches!(
@@ -171,9 +172,9 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let out = solo.submit(add(true));
     let (_, tag, claim) = asked(&out);
     let later = Hlc(claim.0 + 5);
-    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim: later });
+    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim: later, epoch: None });
     assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "a receipt lookup: {out:?}");
-    let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
+    let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim, epoch: None });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
     // Node 2 refuses the duplicate check, because it has seen a competing retry with a later timestamp. So this node
@@ -187,7 +188,7 @@ fn a_claim_is_granted_to_one_coordinator_which_may_repeat_it() {
     let mut solo = solo();
     let (.., own) = asked(&solo.submit(add(true)));
     let mut is_refused = |from, claim| {
-        let out = solo.receive(from, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim });
+        let out = solo.receive(from, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim, epoch: None });
         let outcome = WriteOutcome::StaleTimestamp { latest: claim };
         sends(&out) == [(from, Message::Written { tag: Tag(5), outcome })]
     };
@@ -257,7 +258,7 @@ fn a_stalled_owner_checks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
     solo.feed(Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
     let claim = Hlc::from_ms(solo.now.wall_ms);
     let has_lookup = [id(), ReceiptId(1), ReceiptId(1)].map(|id| {
-        let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id, claim });
+        let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id, claim, epoch: None });
         out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Receipt(_))))
     });
     assert_eq!(has_lookup, [false, true, true]);
@@ -320,6 +321,7 @@ fn siblings_after_retry(between: impl Fn(&mut TestCluster, &Key)) -> Vec<Bytes> 
     cluster.run(2, request.clone()).unwrap();
     between(&mut cluster, &cart);
     run(&mut cluster, Request { retried: true, ..request }).unwrap();
+    assert!(cluster.nodes.values().all(|(node, _)| node.stats().forks == 0));
     let found = run(&mut cluster, Request::new(Operation::Get { key: cart }));
     let Ok(Answer::Found { versions, .. }) = found else { panic!("{found:?}") };
     versions.into_iter().filter_map(|version| version.value).collect()
@@ -358,4 +360,109 @@ fn a_first_attempt_after_a_pause_does_not_wait_for_a_removed_member() {
     solo.feed(done(own_write(&out).0, Outcome::Written(none())));
     let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
     assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(job)) if job.fresh)), "{out:?}");
+}
+
+/// The states before and after a move has begun that gives [`tally`] a second copy.
+fn before_and_during_a_move() -> (State, State) {
+    let mut before = State { level: LEVEL, ..formed(3, (3, 1, 1)) };
+    before.keyspaces.get_mut(&TALLIES).unwrap().n = 1;
+    let mut during = before.clone();
+    let keyspace = Keyspace { n: 2, ..before.keyspaces[&TALLIES].clone() };
+    during.apply(&Entry::AlterKeyspace { keyspace }).unwrap();
+    during.apply(&during.due().unwrap()).unwrap();
+    (before, during)
+}
+
+#[test]
+fn a_new_owner_forwards_causal_writes_until_it_has_fetched_the_partition() {
+    let (_, mut state) = before_and_during_a_move();
+    let partition = tally().place(state.partition_bits).partition;
+    let [old, new] = state.owners_of(partition, TALLIES).all()[..] else { panic!("two owners") };
+    let out = Solo::member(new.0, &state).submit(add(false));
+    assert!(matches!(&out[..], [Effect::Send { to, message: Message::Forward { .. } }] if *to == old), "{out:?}");
+    state.change.as_mut().unwrap().waits.remove(&partition);
+    let out = Solo::member(new.0, &state).submit(add(false));
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Read(_)))), "{out:?}");
+}
+
+#[test]
+fn a_replica_refuses_the_search_for_a_receipt_only_if_it_knows_a_later_ring() {
+    let (before, during) = before_and_during_a_move();
+    let refuses = |now: &State, epoch| {
+        let mut solo = Solo::member(1, &before);
+        solo.set_state(now);
+        let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim: Hlc(1), epoch });
+        sends(&out)
+            .contains(&(N2, Message::Written { tag: Tag(5), outcome: WriteOutcome::StaleEpoch { current: now.epoch } }))
+    };
+    let same_ring = State { epoch: Epoch(9), ..before.clone() };
+    let changed_back = State { changes: 2, ..same_ring.clone() };
+    assert_eq!([&during, &changed_back, &same_ring].map(|now| refuses(now, Some(before.epoch))), [true, true, false]);
+    assert!(!refuses(&during, Some(during.epoch)));
+    assert!(!refuses(&during, None), "a coordinator of an older release names no epoch");
+}
+
+#[test]
+fn a_retry_through_a_lagging_node_waits_for_the_ring_and_asks_its_owners() {
+    let mut state = State { level: LEVEL, ..formed(3, (3, 2, 2)) };
+    let mut solo = Solo::member(1, &state);
+    let out = solo.submit(add(true));
+    let (_, tag, _) = asked(&out);
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.written(N2, tag, none());
+    assert_eq!(solo.written(N3, tag, WriteOutcome::StaleEpoch { current: Epoch(3) }), []);
+    state = State { epoch: Epoch(3), level: LEVEL, ..formed(4, (3, 2, 2)) };
+    solo.link(N4, true);
+    let out = solo.set_state(&state);
+    assert_eq!(asked(&out).0, [N2, N3, N4]);
+    assert!(sends(&out).iter().any(|(_, sent)| matches!(sent, Message::Dedup { epoch: Some(Epoch(3)), .. })));
+}
+
+#[test]
+fn the_search_for_a_receipt_names_no_epoch_to_an_older_release() {
+    let mut solo = solo();
+    solo.feed(Input::Supports { peer: N2, level: DEDUP_EPOCH_LEVEL - 1 });
+    solo.feed(Input::Supports { peer: N3, level: DEDUP_EPOCH_LEVEL });
+    let epoch_of = |(_, sent)| if let Message::Dedup { epoch, .. } = sent { Some(epoch) } else { None };
+    let epochs: Vec<_> = sends(&solo.submit(add(true))).into_iter().filter_map(epoch_of).collect();
+    assert_eq!(epochs, [None, Some(Epoch(1))]);
+}
+
+#[test]
+fn a_retry_through_a_node_that_never_saw_the_epoch_of_the_first_attempt_is_no_fork() {
+    let restart_in_the_next_epoch = |cluster: &mut TestCluster, _: &Key| {
+        cluster.state.keyspaces.remove(&TALLIES);
+        cluster.apply(&Entry::Advance);
+        cluster.restart(1, &Limits::default());
+    };
+    assert_eq!(siblings_after_retry(restart_in_the_next_epoch), ["first"]);
+}
+
+#[test]
+fn a_retry_through_a_lagging_owner_finds_the_first_attempt_on_a_new_one() {
+    let (mut cluster, cart) = (cluster(&Limits::default()), Key { keyspace: CARTS, ..key("k") });
+    let [lagging, old, new] = owners(&cluster.state, &cart)[..] else { panic!("three owners") };
+    let set_copies = |state: &mut State, n| {
+        state.keyspaces.get_mut(&CARTS).unwrap().n = n;
+        state.epoch.0 += 5;
+    };
+    set_copies(&mut cluster.state, 2);
+    cluster.publish_state();
+    // While a ring is new, a retry asks all members.
+    cluster.now.mono_us += KEPT_MS * 1_000;
+    cluster.now.wall_ms += KEPT_MS;
+    set_copies(&mut cluster.state, 3);
+    for id in [old, new] {
+        cluster.feed(id, Input::Cluster(Arc::new(cluster.state.clone())));
+    }
+    // An id without a time, so that the jump of the clocks makes no node check the first attempt.
+    let request = Request { request_id: Some(7), ..put(&cart, "first") };
+    cluster.feed(new, Input::Client { ticket: Ticket(1), request: request.clone() });
+    cluster.wire.clear();
+    cluster.feed(lagging, Input::Client { ticket: Ticket(2), request: Request { retried: true, ..request } });
+    cluster.deliver();
+    cluster.publish_state();
+    cluster.deliver();
+    assert!(matches!(cluster.replies[..], [(Ticket(2), Ok(_))]), "{:?}", cluster.replies);
+    assert_eq!([lagging, old, new].map(|id| cluster.disk(id.0).record(&cart).versions().len()), [1; 3]);
 }

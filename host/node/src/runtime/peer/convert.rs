@@ -52,10 +52,11 @@ pub fn to_wire(message: Message) -> PeerMessage {
             (tag, Body::Write(write))
         }
         Message::Relay { coordinator, next, write } => return relay_to_wire(coordinator, &next, *write),
-        Message::Dedup { tag, key, id, claim } => {
+        Message::Dedup { tag, key, id, claim, epoch } => {
             let key = Some(key_to_wire(key));
             let (receipt, claim) = (Some(id.0), claim.0);
-            (tag, Body::Read(wire::Read { key, epoch: 0, record: false, ring_digest: 0, receipt, claim }))
+            let epoch = epoch.unwrap_or_default().0;
+            (tag, Body::Read(wire::Read { key, epoch, record: false, ring_digest: 0, receipt, claim }))
         }
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
             let record = Record::of(version).with_superseded(&superseded).encode();
@@ -128,7 +129,8 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
         Body::Read(read) if read.receipt.is_some() => {
             let id = ReceiptId(read.receipt.unwrap_or_default());
             let claim = Hlc(read.claim);
-            Ok(Message::Dedup { tag, key: key_from_wire(read.key)?, id, claim })
+            let epoch = (read.epoch != 0).then_some(Epoch(read.epoch));
+            Ok(Message::Dedup { tag, key: key_from_wire(read.key)?, id, claim, epoch })
         }
         Body::Read(read) => {
             let want = if read.record { Want::Record } else { Want::Digest };
@@ -325,10 +327,11 @@ mod tests {
     use mks_logic::protocol::operation::Operation;
     use mks_logic::protocol::request::Request;
 
-    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 3] {
+    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 4] {
         let known = (version.dot, Record::of(version.clone()));
         [
-            Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4) },
+            Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: None },
+            Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: Some(Epoch(3)) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(None) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(Some(known)) },
         ]

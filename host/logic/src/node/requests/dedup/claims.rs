@@ -2,7 +2,7 @@
 
 use crate::cluster::{PUT_RECEIPTS_LEVEL, RingDigest, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
-use crate::model::id::{Incarnation, NodeId};
+use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::model::time::{Hlc, MonoUs};
 use crate::node::{Node, Step};
 use crate::protocol::message::WriteOutcome;
@@ -14,6 +14,15 @@ const PAUSE_US: MonoUs = 1_500_000;
 /// After a process pause, the node treats all causal writes as possible retries for this long. An operation may have
 /// waited in a socket buffer during the pause.
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
+
+/// The current ring, and when this process first saw it. A process start counts as a ring change, because the ring may
+/// have changed just before the start.
+#[derive(Debug, Default)]
+pub(super) struct CurrentRing {
+    digest: RingDigest,
+    pub(super) since_us: MonoUs,
+    pub(super) first_epoch: Epoch,
+}
 
 /// This node's state for deduplicating the retries of causal writes.
 ///
@@ -28,9 +37,7 @@ pub(crate) struct Claims {
     order: VecDeque<ReceiptId>,
     /// The highest claim that was evicted.
     pub(super) evicted: Hlc,
-    /// The current ring's digest, and when this process first saw it. A process start counts as a ring change, because
-    /// the ring may have changed just before the start.
-    pub(super) ring: (RingDigest, MonoUs),
+    pub(super) ring: CurrentRing,
     /// Members that are unreachable or were removed recently, and since when.
     pub(super) absent: BTreeMap<NodeId, MonoUs>,
     /// The time of the last timer tick, to detect a pause of this process.
@@ -55,13 +62,12 @@ impl Claims {
         let latest = BTreeMap::new();
         let order = VecDeque::new();
         let absent = BTreeMap::new();
-        let ring = (RingDigest::default(), 0);
         Self {
             max: max.max(1),
             latest,
             order,
             evicted: Hlc::ZERO,
-            ring,
+            ring: CurrentRing::default(),
             absent,
             last_tick: 0,
             dedup_until: 0,
@@ -125,9 +131,12 @@ impl Node {
         if !starts && before.level < PUT_RECEIPTS_LEVEL && self.view.state.level >= PUT_RECEIPTS_LEVEL {
             self.claims.upgraded_us = Some(now.mono_us);
         }
-        let ring_digest = self.view.ring_digests.of(self.view.state.epoch);
-        if self.claims.ring.0 != ring_digest {
-            self.claims.ring = (ring_digest, step.now.mono_us);
+        let State { epoch, changes, .. } = *self.view.state;
+        let digest = self.view.ring_digests.of(epoch);
+        // A node that catches up skips states, in which the ring may have changed and changed back.
+        let has_skipped_ring = changes > before.changes + 1;
+        if self.claims.ring.digest != digest || has_skipped_ring {
+            self.claims.ring = CurrentRing { digest, since_us: now.mono_us, first_epoch: epoch };
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::cluster::Keyspace;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
-use crate::model::id::{Dot, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version};
 use crate::node::shared::jobs::JobFor;
@@ -14,18 +14,18 @@ use crate::protocol::event::Effect;
 use crate::protocol::job::{Apply, ApplyAction, Job, ReceiptJob};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 
+/// What a coordinator asks a replica in a [`Message::Dedup`].
+pub(crate) struct DedupAsk {
+    pub(crate) key: Key,
+    pub(crate) id: ReceiptId,
+    pub(crate) claim: Hlc,
+    pub(crate) epoch: Option<Epoch>,
+}
+
 impl Node {
     /// Serves a coordinator that asks whether this replica has applied an earlier attempt of a write.
-    pub(crate) fn serve_dedup(
-        &mut self,
-        step: &mut Step<'_>,
-        from: NodeId,
-        tag: Tag,
-        key: Key,
-        id: ReceiptId,
-        claim: Hlc,
-    ) {
-        if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, key, id, claim) {
+    pub(crate) fn serve_dedup(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, ask: DedupAsk) {
+        if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, ask) {
             self.send(step, from, Message::Written { tag, outcome });
         }
     }
@@ -36,10 +36,12 @@ impl Node {
         &mut self,
         step: &mut Step<'_>,
         origin: JobFor,
-        key: Key,
-        id: ReceiptId,
-        claim: Hlc,
+        DedupAsk { key, id, claim, epoch }: DedupAsk,
     ) -> Result<(), WriteOutcome> {
+        // The coordinator may not have asked an owner of the later ring.
+        if epoch.is_some_and(|epoch| epoch < self.claims.ring.first_epoch) {
+            return Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch });
+        }
         let coordinator = if let JobFor::Peer { node, .. } = origin { node } else { self.view.me };
         self.claims.claim(id, claim, coordinator).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
         self.bypass_slow_commits(step, origin, id);

@@ -70,10 +70,10 @@ impl Node {
         let state = &self.view.state;
         let place @ (keyspace, partition) = self.view.place_of(key);
         let was_made_after = |since_us: MonoUs| self.is_younger(step, request, (step.now.mono_us - since_us) / 1_000);
-        let has_new_ring = step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000;
+        let has_new_ring = step.now.mono_us < self.claims.ring.since_us + KEPT_MS * 1_000;
         // Before a change of the ring, the named region may have used the owners of another one.
         let is_local =
-            matches!(request.reach, Reach::Named(_)) && (!has_new_ring || was_made_after(self.claims.ring.1));
+            matches!(request.reach, Reach::Named(_)) && (!has_new_ring || was_made_after(self.claims.ring.since_us));
         let owners =
             if is_local { self.view.owners(place, request.reach) } else { state.owners_of(partition, keyspace) };
         let owners = owners.all();

@@ -80,6 +80,9 @@ impl Node {
 
     /// A causal write waits for its coordinator's own disk. So an owner hands it to another one if that disk is
     /// slow, or in doubt.
+    ///
+    /// So does a new owner that still fetches the partition. The old owners may not know of the move yet, and would
+    /// not ask it for a receipt before they apply a retry.
     fn route_causal(
         &self,
         step: &Step<'_>,
@@ -92,7 +95,8 @@ impl Node {
         // A node of an older release would try the next owner, and send the retry of a put to this one again.
         let may_refuse = request.request_id.is_none() || self.is_typed_write(request) || self.has_receipts(request);
         let is_in_doubt = !self.view.may_in(place.1, Duty::Count) && owners.read.len() > 1;
-        if !is_forwarded && (is_slow || is_in_doubt) {
+        let is_fetching = !owners.old.contains(&self.view.me) && !owners.read.contains(&self.view.me);
+        if !is_forwarded && (is_slow || is_in_doubt || is_fetching && self.has_receipts(request)) {
             Ok(Route::Forward(place))
         } else if is_slow && may_refuse && self.view.is_disk_stalled() {
             Err(OpError::NoDot { refused: "its disk is stalled".into() })

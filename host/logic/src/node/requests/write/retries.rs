@@ -2,6 +2,7 @@
 
 use crate::coordinator::put::WriteOp;
 use crate::coordinator::retry::WriteIdentity;
+use crate::model::id::Epoch;
 use crate::model::version::Version;
 use crate::node::Node;
 use crate::node::shared::clocks::ClockReading;
@@ -9,6 +10,11 @@ use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 
 impl Node {
+    /// Whether this node can send a client's write in `epoch`: owners accept it, and this process knows its ring.
+    fn can_write_in(&self, epoch: Epoch) -> bool {
+        self.view.accepts_epoch(epoch) && self.view.ring_digests.knows(epoch)
+    }
+
     /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
     /// so that the write takes effect only once.
     pub(super) fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
@@ -23,12 +29,12 @@ impl Node {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
             // earlier dot.
-        } else if self.view.accepts_epoch(epoch) {
+        } else if self.can_write_in(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
             op.supersede_skipped(skipped);
         } else {
-            // Owners now refuse writes from the first attempt's epoch. So write a new version, with a later timestamp
-            // that wins over the first attempt.
+            // The first attempt's epoch is over. So write a new version, with a later timestamp that wins over the
+            // first attempt.
             let written = self.timestamp(now, written);
             let dot = if op.policy.causal { dot } else { op.version.dot };
             op.resume(Version { dot, written, ..op.version.clone() }, false);
@@ -51,7 +57,7 @@ impl Node {
             // This node does not know the ring of that epoch. Owners that are too far ahead make the write restart.
             let written = self.timestamp(now, written);
             op.resume(Version { written, epoch: op.version.epoch, ..version }, false);
-        } else if self.view.accepts_epoch(epoch) {
+        } else if self.can_write_in(epoch) {
             op.began = op.began.min(epoch);
             op.resume(version, false);
         } else {

@@ -418,7 +418,8 @@ fn a_former_owner_answers_reads_of_an_old_epoch_with_the_current_epoch() {
     let mut ask = |epoch| {
         let (clock, mut out) = (Hlc(1).into(), Vec::new());
         let (node, _) = cluster.nodes.get_mut(&loser).unwrap();
-        let ring_digest = node.view.ring_digests.of(epoch);
+        let digests = &node.view.ring_digests;
+        let ring_digest = digests.of(if digests.knows(epoch) { epoch } else { current });
         let message = Message::Read { tag: Tag(99), key: key.clone(), epoch, ring_digest, want: Want::Digest };
         node.step(cluster.now, Input::Peer { from: NodeId(4), clock, message }, &FakeResolver::Work, &mut out);
         out.into_iter().find_map(|effect| match effect {
