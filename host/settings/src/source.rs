@@ -108,7 +108,7 @@ impl Config {
     }
 
     fn read(sources: &Sources, extra_checks: fn(&Self) -> Vec<Complaint>) -> Result<Self, ConfigError> {
-        let read = || {
+        let read = || -> Result<Self, ConfigError> {
             let mut layers = Layers::default();
             if let Some(path) = &sources.file {
                 let name = path.display().to_string();
@@ -126,11 +126,16 @@ impl Config {
             }
             layers.finish(extra_checks)
         };
-        // Add the misspelled environment variables to the error. Such a variable may be why a setting is missing.
-        read().map_err(|mut error: ConfigError| {
-            error.problems.extend(sources.ignored());
-            error
-        })
+        // A misspelled variable may be why a setting is missing, so both are reported.
+        let misspelled = sources.misspelled();
+        match read() {
+            Ok(config) if misspelled.is_empty() => Ok(config),
+            Ok(_) => Err(ConfigError { problems: misspelled }),
+            Err(mut error) => {
+                error.problems.extend(misspelled);
+                Err(error)
+            }
+        }
     }
 
     /// Parses and validates the text of a configuration file. Errors use `name` as the file name.
@@ -145,10 +150,9 @@ impl Config {
 }
 
 impl Sources {
-    /// Reports environment variables that are ignored because an underscore is missing, such as `MKS_NODE_ID` for
+    /// Reports environment variables that lack an underscore, such as `MKS_NODE_ID` for
     /// `MKS_NODE__ID`.
-    #[must_use]
-    pub fn ignored(&self) -> Vec<Problem> {
+    fn misspelled(&self) -> Vec<Problem> {
         let is_set = |name: &str| self.environment.iter().any(|(other, _)| other == name);
         let meant = |name: &str| {
             let underscores = name.match_indices('_').map(|(at, _)| at).filter(|at| *at >= ENV_PREFIX.len());

@@ -177,19 +177,14 @@ fn a_bad_variable_or_flag_is_named() {
 }
 
 #[test]
-fn a_variable_that_lacks_an_underscore_is_reported() {
-    let variables = |names: &[&str]| Sources {
-        environment: names.iter().map(|name| ((*name).to_owned(), "1".to_owned())).collect(),
-        ..Sources::default()
-    };
-    let ignored = |names: &[&str]| variables(names).ignored().iter().map(ToString::to_string).collect::<Vec<_>>();
-    assert_eq!(
-        ignored(&["MKS_CLUSTER_KEY_FILE", "MKS_ADDR", "MKS_NODE_PORT_7400_TCP", "MKS_NODE_SERVICE_HOST", "NODE_ID"]),
-        ["environment variable MKS_CLUSTER_KEY_FILE: has no effect; cluster.key_file is set by \
-             MKS_CLUSTER__KEY_FILE, with two underscores"]
-    );
-    assert_eq!(ignored(&["MKS_NODE_ID", "MKS_NODE__ID"]), [""; 0], "the correctly spelled variable is set too");
-    let error = Config::load(&variables(&["MKS_NODE_ID"])).unwrap_err().to_string();
+fn a_variable_that_lacks_an_underscore_is_refused() {
+    let error = load(MINIMUM, &[("MKS_STORAGE_ADAPTER", "encrypt")], &[]).unwrap_err().to_string();
+    assert!(error.contains("storage.adapter is set by MKS_STORAGE__ADAPTER, with two underscores"), "{error}");
+    let others = ["MKS_ADDR", "MKS_NODE_PORT_7400_TCP", "MKS_NODE_SERVICE_HOST", "NODE_ID"];
+    assert!(load(MINIMUM, &others.map(|name| (name, "1")), &[]).is_ok());
+    let both = [("MKS_NODE_ID", "1"), ("MKS_NODE__ID", "1")];
+    assert!(load(MINIMUM, &both, &[]).is_ok(), "the correctly spelled variable is set too");
+    let error = load("", &both[..1], &[]).unwrap_err().to_string();
     assert!(error.contains("node.id is missing") && error.contains("MKS_NODE__ID"), "{error}");
 }
 

@@ -11,7 +11,7 @@ impl Config {
     /// The warnings that `mks start` logs, and that `mks config check` prints.
     #[must_use]
     pub fn warnings(&self, sources: &Sources) -> Vec<String> {
-        let mut out: Vec<String> = sources.ignored().iter().map(ToString::to_string).collect();
+        let mut out: Vec<String> = Vec::new();
         if self.tls.cert.is_none() {
             for (name, _) in sources.environment.iter().filter(|(name, _)| name == "MKS_CERTS" || name == "MKS_CA") {
                 out.push(format!("{name} is for clients, and this node has no TLS; set tls.cert, tls.key and tls.ca"));

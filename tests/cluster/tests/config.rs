@@ -13,6 +13,15 @@ fn an_unknown_setting_is_refused_with_its_line_and_name() {
 }
 
 #[test]
+fn a_variable_that_lacks_an_underscore_stops_the_start() {
+    let cluster = Cluster::empty();
+    let mut node = cluster.unlisted_node(1, "mistaken", &NodeSetup::founder(1));
+    node.set_wrapper(&["MKS_STORAGE_ADAPTER=encrypt"]);
+    let log = node.start_refused();
+    assert!(log.contains("MKS_STORAGE__ADAPTER"), "the message names the right variable:\n{log}");
+}
+
+#[test]
 fn a_key_that_others_could_read_is_refused() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::empty();
