@@ -2,7 +2,8 @@
 //!
 //! It knows the drafts 4, 6, 7, 2019-09 and 2020-12, which is the default. References must stay within the schema.
 //! Numbers are exact. The parameter `part` chooses a subschema of the file. The parameters `format` and `nullable` turn
-//! these keywords on. The check of the parameters remarks on keywords that have no effect.
+//! these keywords on or off. The check of the parameters refuses a schema with a likely mistake, unless `strict` is
+//! off. It remarks on all other keywords that have no effect.
 //!
 //! The crates `boon` and `jsonschema` do not fit a built-in plugin. Both need random numbers from JavaScript on this
 //! target, and their dependencies alone take more than a CPU-minute to compile. `boon` also divides in floating point,
@@ -40,14 +41,14 @@ pub struct JsonSchema(Schema);
 impl Configured for JsonSchema {
     fn check() -> Result<(), String> {
         let (schema, settings) = load()?;
-        remarks::lines(&schema, &settings).iter().for_each(|line| parameters::remark(line));
+        remarks::review(&schema, &settings)?.iter().for_each(|line| parameters::remark(line));
         Ok(())
     }
 }
 
 impl Inspector for JsonSchema {
     const NAME: &'static str = "json-schema";
-    const VERSION: &'static str = "1.1.0";
+    const VERSION: &'static str = "2.0.0";
 
     fn new(argument: &[u8]) -> Result<Self, String> {
         if !argument.is_empty() {

@@ -14,23 +14,31 @@ const KEYWORDS_MAX: usize = 10;
 /// The most names of formats in a remark.
 const FORMATS_MAX: usize = 5;
 
-pub(crate) fn lines(schema: &Schema, settings: &Settings) -> Vec<String> {
-    let mut lines = Vec::new();
+/// Returns the remarks on a schema. Fails at its first likely mistake, unless the parameter `strict` is off.
+pub(crate) fn review(schema: &Schema, settings: &Settings) -> Result<Vec<String>, String> {
     let mut ignored = ignored::find(schema, settings);
-    if !effect::may_refuse(schema) {
+    let accepts_all = (!effect::may_refuse(schema)).then(|| {
         let choices = part::named_schemas(&schema.source, "");
         let remedy = choices.map(|choices| format!(". Choose a schema with --param part=POINTER: {choices}"));
-        lines.push(format!("the schema accepts every JSON value{}", remedy.unwrap_or_default()));
-        // The members of such a file are no misspelled keywords.
-        if settings.part.is_none() && part::is_api_description(&schema.source) {
-            ignored.clear();
+        format!("the schema accepts every JSON value{}", remedy.unwrap_or_default())
+    });
+    // The members of such a file are no misspelled keywords.
+    if accepts_all.is_some() && settings.part.is_none() && part::is_api_description(&schema.source) {
+        ignored.clear();
+    }
+    // The schema `true` says that it accepts everything.
+    if settings.is_strict && schema.source.root().as_bool().is_none() {
+        let keyword = ignored.iter().find(|keyword| keyword.cause.is_mistake());
+        if let Some(mistake) = keyword.map(|keyword| describe(schema, keyword)).or_else(|| accepts_all.clone()) {
+            return Err(one_line(&format!("{mistake}. If that is intended, add --param strict=false")));
         }
     }
+    let mut lines = Vec::from_iter(accepts_all);
     lines.extend(ignored.iter().take(KEYWORDS_MAX).map(|keyword| describe(schema, keyword)));
     if ignored.len() > KEYWORDS_MAX {
         lines.push(format!("more keywords are ignored: {}", ignored.len() - KEYWORDS_MAX));
     }
-    lines.iter().map(|line| one_line(line)).collect()
+    Ok(lines.iter().map(|line| one_line(line)).collect())
 }
 
 fn describe(schema: &Schema, ignored: &Ignored<'_>) -> String {

@@ -1,4 +1,4 @@
-//! The parameters `part`, `format` and `nullable`, and the remarks on a schema.
+//! The parameters `part`, `format`, `nullable` and `strict`, and the remarks on a schema.
 
 use mks_guest_sdk::inspector::Finding;
 use mks_guest_sdk::testing::{check_parameters, inspect, remarks, set_parameters};
@@ -103,11 +103,11 @@ fn nullable_allows_null_only_on_request() {
 }
 
 #[test]
-fn a_format_is_checked_only_on_request() {
-    let schema = r#"{"properties":{"day":{"format":"date"}}}"#;
-    install(schema, &[]).expect("a valid schema");
+fn a_format_is_checked_unless_that_is_turned_off() {
+    let schema = r#"{"type":"object","properties":{"day":{"format":"date"}}}"#;
+    install(schema, &["format=ignore"]).expect("a valid schema");
     assert_eq!(refusal(r#"{"day":"soon"}"#), None);
-    assert_eq!(install(schema, &["format=check"]), Ok(vec![]));
+    assert_eq!(install(schema, &[]), Ok(vec![]));
     assert_eq!(refusal(r#"{"day":"soon"}"#).as_deref(), Some("/day: must be a date like 2026-05-01 (format)"));
     assert_eq!(refusal(r#"{"day":7}"#), None);
 }
@@ -200,10 +200,10 @@ fn each_ignored_keyword_gets_one_remark_with_its_remedy() {
         "`maxlength` is ignored at /properties/a/maxlength. No supported draft has this keyword; check its spelling \
          and its place",
     ];
-    assert_eq!(install(schema, &[]).expect("a valid schema"), expected);
+    assert_eq!(install(schema, &["strict=no", "format=no"]).expect("a valid schema"), expected);
     refusal("{}");
     assert_eq!(remarks(), expected, "a validation adds none");
-    assert_eq!(install(schema, &["format=yes", "nullable=yes"]).expect("a valid schema"), expected[2..]);
+    assert_eq!(install(schema, &["strict=no", "nullable=yes"]).expect("a valid schema"), expected[2..]);
 }
 
 #[test]
@@ -216,27 +216,44 @@ fn annotations_data_and_names_of_fields_get_no_remark() {
 #[test]
 fn remarks_name_at_most_ten_keywords() {
     let unknown: String = (0..25).map(|number| format!(r#","{}{number}":1"#, "k\\n".repeat(200))).collect();
-    let remarks = install(&format!(r#"{{"type":"null"{unknown}}}"#), &[]).expect("a valid schema");
+    let remarks = install(&format!(r#"{{"type":"null"{unknown}}}"#), &["strict=false"]).expect("a valid schema");
     assert_eq!(remarks[10..], ["more keywords are ignored: 15"]);
     assert!(remarks.iter().all(|line| line.chars().count() <= 300 && !line.contains('\n')));
 }
 
 #[test]
-fn a_schema_that_refuses_nothing_gets_a_warning() {
-    let warns = |schema| install(schema, &[]).expect("a valid schema").iter().any(|it| it.contains("accepts every"));
+fn a_keyword_that_must_be_a_mistake_is_refused() {
+    let draft_7 = r#""$schema":"http://json-schema.org/draft-07/schema#""#;
+    for (members, keyword) in [
+        (r#""maxlength":3"#, "maxlength"),
+        (r#""type":"string","then":false"#, "then"),
+        (&format!(r#"{draft_7},"type":"array","prefixItems":[false]"#), "prefixItems"),
+        (&format!(r##"{draft_7},"type":"array","items":{{"$ref":"#","minItems":1}}"##), "minItems"),
+    ] {
+        let error = install(&format!("{{{members}}}"), &[]).expect_err("it checks less than it says");
+        assert!(error.starts_with(&format!("`{keyword}` is ignored")) && error.ends_with("strict=false"), "{error}");
+    }
+    let usual = r#"{"type":"string","format":"byte","contentEncoding":"base64","nullable":true}"#;
+    assert_eq!(install(usual, &[]).expect("a valid schema").len(), 3);
+}
+
+#[test]
+fn a_schema_that_refuses_nothing_is_refused() {
+    let is_refused = |schema| install(schema, &[]).is_err_and(|error| error.contains("accepts every"));
     for schema in [
         "{}",
-        "true",
         r#"{"$defs":{"a":false}}"#,
-        r#"{"properties":{"a":{"format":"date"}},"minItems":0}"#,
+        r#"{"properties":{"a":{"format":"int64"}},"minItems":0}"#,
         r##"{"items":{"$ref":"#"},"anyOf":[{},false],"if":false}"##,
     ] {
-        assert!(warns(schema), "{schema}");
+        assert!(is_refused(schema), "{schema}");
     }
     for schema in ["false", r#"{"oneOf":[{},{}]}"#, r##"{"items":{"$ref":"#/$defs/a"},"$defs":{"a":{"not":{}}}}"##] {
-        assert!(!warns(schema), "{schema}");
+        assert_eq!(install(schema, &[]), Ok(vec![]), "{schema}");
     }
+    assert_eq!(install("true", &[]), Ok(vec!["the schema accepts every JSON value".into()]));
     let expected = "the schema accepts every JSON value. Choose a schema with --param part=POINTER: \
         /components/schemas/Broken, /components/schemas/Item, /components/schemas/Order or /components/schemas/Unused";
-    assert_eq!(install(API, &[]), Ok(vec![expected.into()]));
+    assert_eq!(install(API, &[]), Err(format!("{expected}. If that is intended, add --param strict=false")));
+    assert_eq!(install(API, &["strict=false"]), Ok(vec![expected.into()]));
 }

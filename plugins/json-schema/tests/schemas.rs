@@ -71,7 +71,7 @@ fn rules_for_scalars_are_exact() {
         (r#"{"minLength":2}"#, r#""üü""#, r#""\ud83d\ude00""#, "have at least 2 characters (minLength)"),
         (r#"{"pattern":"^(?!x)\\p{L}$"}"#, r#""ü""#, r#""x""#, r"match ^(?!x)\p{L}$ (pattern)"),
         (r#"{"pattern":"^\\_\\d$"}"#, r#""_1""#, r#""_x""#, r"match ^\_\d$ (pattern)"),
-        (r#"{"format":"email","not":{"const":1}}"#, r#""x""#, "1", r#"not match {"const":1} (not)"#),
+        (r#"{"format":"password","not":{"const":1}}"#, r#""x""#, "1", r#"not match {"const":1} (not)"#),
     ] {
         assert_separates(schema, valid, invalid, &format!("the value: must {demand}"));
     }

@@ -155,7 +155,7 @@ def backups_their_failures_and_restores_are_shown():
 
 
 def plugins_are_shown_with_their_parameters_as_text():
-    schema = json.dumps({"title": MARKUP, "description": LONG}, ensure_ascii=False)
+    schema = json.dumps({"type": "object", "title": MARKUP, "description": LONG}, ensure_ascii=False)
     resolver = ["--resolver", "highest-field", "--param", "field=/<img src=x>"]
     mks("keyspace", "create", "bills", *resolver, "--validator", "json-schema", "--validator-param", f"schema={schema}")
     visit("keyspaces", "/<img src=x>")

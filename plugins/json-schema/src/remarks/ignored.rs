@@ -33,6 +33,17 @@ pub(super) enum Cause {
     Unknown,
 }
 
+impl Cause {
+    /// Whether the author must have meant something else. Correct schemas have the other causes, such as the format
+    /// `int64` in most files of OpenAPI.
+    pub(super) const fn is_mistake(self) -> bool {
+        match self {
+            Self::OtherDraft(_) | Self::BesideReference(_) | Self::Alone(_) | Self::Unknown => true,
+            Self::FormatOff | Self::NullableOff | Self::UnknownFormat | Self::Content => false,
+        }
+    }
+}
+
 /// A keyword, with all places at which it is ignored for one cause.
 pub(super) struct Ignored<'a> {
     pub(super) keyword: Cow<'a, str>,
