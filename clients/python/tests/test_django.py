@@ -15,6 +15,7 @@ from django.urls import path
 
 from cluster import PATIENT, REPOSITORY, Cluster, eventually
 from mks_client import Client
+from mks_client.django.cache import MksCache
 from mks_client.django.sessions import SessionStore
 
 
@@ -103,6 +104,17 @@ def test_the_cache_keeps_python_objects_until_their_timeout():
     cache.set("kept", 1, timeout=None)
     cache.clear()
     assert "kept" not in cache
+
+
+@pytest.mark.parametrize("options", [{}, {"KEY_FUNCTION": lambda key, _prefix, _version: key}])
+def test_a_cache_clears_only_its_own_keys(site, options):
+    own, other = (MksCache(site.addresses, {"OPTIONS": PATIENT, "KEY_PREFIX": name, **options}) for name in "ab")
+    own.set("k", 1)
+    other.set("k", 2)
+    with Client(site.addresses, keyspace="cache", **PATIENT) as client:
+        client.put('"keyv"k', "3")
+        own.clear()
+        assert (own.get("k"), other.get("k"), client.get('"keyv"k').text) == (None, 2, "3")
 
 
 def test_add_and_incr_are_atomic_and_incr_keeps_the_timeout(site):

@@ -48,6 +48,22 @@ test("touch changes a lifetime, and keepTtl keeps it", async () => {
   assert.equal((await client.get("k")).expires, undefined);
 });
 
+test("an update keeps the lifetime, unless it names another", async () => {
+  for (const kind of [{ linearizable: true }, { resolver: "keep-siblings" }]) {
+    using client = await newKeyspace({ ...kind, ttlMs: 5 * HOUR });
+    const expiry = async (options = {}) => {
+      await client.update("k", (old) => `${old}!`, options);
+      return (await client.get("k")).expires?.getTime();
+    };
+    assert.ok(Number(await expiry()) > Date.now() + 4 * HOUR);
+    const own = await expiry({ ttlMs: HOUR });
+    assert.ok(Number(own) < Date.now() + 2 * HOUR);
+    assert.equal(await expiry(), own);
+    await expiry({ ttlMs: Infinity });
+    assert.equal(await expiry(), undefined);
+  }
+});
+
 test("siblings are never dropped by accident", async () => {
   using client = await newKeyspace({ resolver: "keep-siblings" });
   const expires = new Date(Date.now() + HOUR);

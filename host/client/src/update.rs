@@ -8,18 +8,11 @@ use mks_proto::v1::{Key, PutIfRequest, WriteResponse};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The lifetime of an updated value.
-#[derive(Clone, Copy, Debug)]
-enum UpdatedTtl {
-    OfKeyspace,
-    Kept,
-}
-
 impl Client {
     /// Replaces a key's value atomically. `change` gets the current value, or `None` if the key is absent, and returns
     /// the new value. If another client writes the key meanwhile, `change` is called again with that client's value.
-    /// Only the result of the last call is stored. As with a put, the new value gets the keyspace's default lifetime.
-    /// [`Self::update_keeping_ttl`] keeps the value's own.
+    /// Only the result of the last call is stored. It expires when the old value would have. A key that was absent
+    /// gets the keyspace's default lifetime.
     ///
     /// Updates of one client and key take turns after a conflict. The client's next update of that key then pauses
     /// briefly, so that other clients get their turn too.
@@ -43,48 +36,38 @@ impl Client {
         self.try_update(key, |current| Ok(change(current))).await
     }
 
-    /// Like [`Self::update`], but `change` can end the update with an error, which leaves the key unchanged.
-    ///
-    /// # Errors
-    /// The error of `change`, or those of [`Self::update`].
-    pub async fn try_update<V: Into<Bytes>, E: From<Error>>(
-        &self,
-        key: Key,
-        change: impl FnMut(Option<Bytes>) -> Result<V, E>,
-    ) -> Result<WriteResponse, E> {
-        self.compare_and_set(key, UpdatedTtl::OfKeyspace, change).await
-    }
-
-    /// Like [`Self::update`], but the new value expires when the old one would have. A key that was absent gets the
-    /// keyspace's default lifetime.
+    /// Another name of [`Self::update`].
     ///
     /// # Errors
     /// As for [`Self::update`].
     pub async fn update_keeping_ttl<V: Into<Bytes>>(
         &self,
         key: Key,
-        mut change: impl FnMut(Option<Bytes>) -> V,
+        change: impl FnMut(Option<Bytes>) -> V,
     ) -> Result<WriteResponse, Error> {
-        self.try_update_keeping_ttl(key, |current| Ok(change(current))).await
+        self.update(key, change).await
     }
 
-    /// Like [`Self::update_keeping_ttl`], but `change` can end the update with an error. That leaves the key unchanged,
-    /// so a session that has expired can stay absent.
+    /// Another name of [`Self::try_update`].
     ///
     /// # Errors
-    /// The error of `change`, or those of [`Self::update`].
+    /// As for [`Self::try_update`].
     pub async fn try_update_keeping_ttl<V: Into<Bytes>, E: From<Error>>(
         &self,
         key: Key,
         change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
-        self.compare_and_set(key, UpdatedTtl::Kept, change).await
+        self.try_update(key, change).await
     }
 
-    async fn compare_and_set<V: Into<Bytes>, E: From<Error>>(
+    /// Like [`Self::update`], but `change` can end the update with an error. That leaves the key unchanged, so a
+    /// session that has expired can stay absent.
+    ///
+    /// # Errors
+    /// The error of `change`, or those of [`Self::update`].
+    pub async fn try_update<V: Into<Bytes>, E: From<Error>>(
         &self,
         key: Key,
-        ttl: UpdatedTtl,
         mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
         if let Some(turn) = self.queues.update_pauses.paused_until(&key) {
@@ -101,9 +84,9 @@ impl Client {
             let put = put_request(key.clone(), value);
             let condition = Some(revision.map_or_else(if_absent, if_revision));
             let sent = Instant::now();
-            let result = match ttl {
-                UpdatedTtl::OfKeyspace => self.put_if(PutIfRequest { put: Some(put), condition }).await,
-                UpdatedTtl::Kept => self.put_keeping_ttl(put, condition).await,
+            let result = match revision {
+                None => self.put_if(PutIfRequest { put: Some(put), condition }).await,
+                Some(_) => self.put_keeping_ttl(put, condition).await,
             };
             attempts = attempts.saturating_add(1);
             spent += sent.elapsed();

@@ -3,9 +3,11 @@
 import itertools
 import os
 import threading
+from collections.abc import Iterable
 from typing import Any
 
 from ._blocking import Client
+from ._records import Record
 
 _DELETES_AT_ONCE = 1000
 _clients: list[tuple[int, dict[str, Any], Client]] = []
@@ -24,10 +26,10 @@ def shared_client(**arguments: Any) -> Client:
         return client
 
 
-def delete_all(client: Client) -> int:
-    """Deletes all keys of the client's keyspace, and returns their number."""
+def delete_all(client: Client, records: Iterable[Record]) -> int:
+    """Deletes the keys of a scan, and returns their number."""
     count = 0
-    keys = ((record.key, record.sort_key) for record in client.scan(values=False))
+    keys = ((record.key, record.sort_key) for record in records)
     while page := list(itertools.islice(keys, _DELETES_AT_ONCE)):
         client.delete_many(page)
         count += len(page)

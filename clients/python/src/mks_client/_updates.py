@@ -50,7 +50,7 @@ class Turns:
 async def update(
     scope: Scope, turns: Turns, key: kv.Key, change: Change, merge: Merge | None, ttl_ms: int | None, *, keep_ttl: bool
 ) -> Written:
-    write = put_keeping_ttl if keep_ttl else put
+    keep_ttl = keep_ttl or ttl_ms is None
     if (pause := turns.pause(key)) > 0:
         await scope.nodes.runtime.sleep(pause)
     record = await get(scope, key)
@@ -58,10 +58,12 @@ async def update(
     with ExitStack() as stack:
         while True:
             value = await _new_value(scope, record, change, merge)
+            keeps = keep_ttl and bool(record)
+            # A sloppy put can't ask the owners for the expiry, so it sends the one that was read.
+            write = put_keeping_ttl if keeps and not scope.sloppy else put
             if record.context:
-                if keep_ttl and record.expires:
-                    # The value may expire before the write, which must not make it permanent.
-                    ttl_ms = max(1, math.ceil((record.expires.timestamp() - wall_time()) * 1000))
+                # The value may also expire before the write, which must not make it permanent.
+                ttl_ms = _time_left_ms(record) if keeps else ttl_ms
                 return await write(scope, key, value, scope.write_options(ttl_ms=ttl_ms, context=record.context), None)
             attempts, sent = attempts + 1, now()
             try:
@@ -83,6 +85,11 @@ async def update(
             if attempts > 1:
                 turns.won(key, (spent + now() - sent) / attempts)
             return written
+
+
+def _time_left_ms(record: Record) -> int:
+    """Zero if the value never expires."""
+    return max(1, math.ceil((record.expires.timestamp() - wall_time()) * 1000)) if record.expires else 0
 
 
 async def _wait_for_earlier_losers(scope: Scope, place: Place) -> None:

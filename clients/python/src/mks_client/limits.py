@@ -5,6 +5,7 @@ arguments of `Client`. The keyspace must be linearizable, and have the data type
 """
 
 import inspect
+import re
 import time
 from typing import Any
 
@@ -18,6 +19,8 @@ from ._client import AsyncClient
 
 # Enough for the failure of a node. The client's own default would let gunicorn kill a worker that waits twice.
 _TIMEOUT = 5.0
+# `limits` ends each key with its limit, such as /100/1/hour.
+_OWN_KEY = re.compile(rb"/\d+/\d+/[a-z]+\Z")
 
 
 class MksStorage(Storage):
@@ -64,8 +67,9 @@ class MksStorage(Storage):
         return True
 
     def reset(self) -> int:
-        """Deletes all keys of the keyspace."""
-        return delete_all(self._client)
+        """Deletes the counters of all limits, and no other key of the keyspace."""
+        records = self._client.scan(values=False)
+        return delete_all(self._client, (record for record in records if _OWN_KEY.search(record.key)))
 
     def clear(self, key: str) -> None:
         self._client.delete(key)

@@ -12,7 +12,7 @@ const TIMEOUT_MS = 5_000;
 export interface MksRateLimitStoreOptions {
   /** A client of a linearizable keyspace of the type `pn-counter`. Default: the keyspace `limits` at `MKS_ADDR`. */
   client?: Client | undefined;
-  /** Begins each key. Limiters with the same prefix share their counters. Default: `rl:`. */
+  /** Begins each key. Limiters with the same prefix share their counters. Default: `rl:WINDOW_MS:LIMIT:`. */
   prefix?: string | undefined;
 }
 
@@ -28,23 +28,31 @@ interface WaitingHit {
 
 /** A store for express-rate-limit. A window begins with its first hit. */
 export class MksRateLimitStore {
-  readonly prefix: string;
+  readonly #prefix: string | undefined;
   readonly #client: Client;
   readonly #ownsClient: boolean;
   /** For each key with a write in flight, the hits that have come since. */
   readonly #waiting = new Map<string, WaitingHit[]>();
   #windowMs = 60_000;
+  /** Empty if a function gives each request its limit. */
+  #limit = "";
 
   constructor(options: MksRateLimitStoreOptions = {}) {
     checkAdapterOptions(options, { prefix: must("a string", (value) => typeof value === "string") });
-    const { client, prefix = "rl:" } = options;
-    this.prefix = prefix;
+    const { client, prefix } = options;
+    this.#prefix = prefix;
     this.#client = client ?? new Client(undefined, { keyspace: "limits", timeoutMs: TIMEOUT_MS });
     this.#ownsClient = client === undefined;
   }
 
-  init({ windowMs }: { windowMs: number }): void {
+  /** If two limiters shared a counter, the shorter window would end the longer one. */
+  get prefix(): string {
+    return this.#prefix ?? `rl:${this.#windowMs}:${this.#limit}:`;
+  }
+
+  init({ windowMs, limit }: { windowMs: number; limit?: unknown }): void {
     this.#windowMs = windowMs;
+    this.#limit = typeof limit === "number" ? `${limit}` : "";
   }
 
   async get(key: string): Promise<RateLimitInfo | undefined> {

@@ -1,9 +1,9 @@
 import "../bundles.js";
 
 import { type SessionData, Store } from "express-session";
-import { Client, type PutOptions } from "../index.js";
+import { Client, type Entry, type PutOptions } from "../index.js";
 import { TTL } from "../options.js";
-import { clear } from "./clear.js";
+import { deleteAll } from "./clear.js";
 import { held } from "./conditions.js";
 import { checkAdapterOptions } from "./options.js";
 
@@ -24,6 +24,16 @@ function report<T>(work: () => Promise<T>, callback: Callback<T> | undefined): v
     (result) => callback && process.nextTick(callback, null, result),
     (error) => callback && process.nextTick(callback, error),
   );
+}
+
+/** Undefined for a value of another program, such as a session of Django. */
+function sessionIn(entry: Entry): SessionData | undefined {
+  try {
+    const value = JSON.parse(entry.text ?? "");
+    return value.cookie && value;
+  } catch {
+    return undefined;
+  }
 }
 
 /** A store for express-session. A request that saves its session after a logout does not bring it back. */
@@ -86,20 +96,24 @@ export class MksStore extends Store {
     report(async () => void (await this.#client.delete(id)), callback);
   }
 
+  async *#entries(): AsyncGenerator<Entry> {
+    for await (const entry of this.#client.scan()) if (sessionIn(entry)) yield entry;
+  }
+
   override all(callback: Callback<SessionData[]>): void {
-    report(async () => (await this.#client.scan().toArray()).map((entry) => JSON.parse(entry.text)), callback);
+    report(async () => (await this.#client.scan().toArray()).flatMap((entry) => sessionIn(entry) || []), callback);
   }
 
   override length(callback: Callback<number>): void {
     report(async () => {
       let count = 0;
-      for await (const _ of this.#client.scan({ values: false })) count++;
+      for await (const _ of this.#entries()) count++;
       return count;
     }, callback);
   }
 
-  /** Deletes all keys of the keyspace. */
+  /** Deletes all sessions of Express in the keyspace. */
   override clear(callback?: Callback<void>): void {
-    report(() => clear(this.#client), callback);
+    report(() => deleteAll(this.#client, this.#entries()), callback);
   }
 }

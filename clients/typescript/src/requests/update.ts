@@ -38,7 +38,7 @@ export class Updates {
   readonly #losers = new Windows(1);
 
   async run(scope: Scope, key: kv.Key, change: Updater, options: UpdateOptions): Promise<kv.WriteResponse> {
-    const { merge, ttlMs, keepTtl } = options;
+    const { merge, ttlMs } = options;
     const id = keyId(key);
     const pause = (this.#pausedUntil.get(id) ?? 0) - now();
     if (pause > 0) await scope.nodes.sleep(pause, scope.signal);
@@ -50,10 +50,13 @@ export class Updates {
         const needsMerge = merge && entry.versions.length > 1;
         const old = needsMerge ? toBytes(await merge(entry.values), "the result of merge") : entry.value;
         const value = toBytes(await change(old), "the new value");
+        const keeps = entry.exists && (options.keepTtl || ttlMs === undefined);
+        // A sloppy put can't ask the owners for the expiry, so it sends the one that was read.
+        const keepTtl = keeps && !scope.sloppy;
         if (entry.context.length > 0) {
-          // If the value expires before the put, the new one must not live on. This lifetime applies only then.
-          const left = keepTtl && entry.expires ? Math.max(1, entry.expires.getTime() - Date.now()) : undefined;
-          return put(scope, key, value, { ttlMs: left ?? ttlMs, keepTtl, context: entry });
+          // The value may also expire before the put, which must not make it permanent.
+          const leftMs = entry.expires ? Math.max(1, entry.expires.getTime() - Date.now()) : Infinity;
+          return put(scope, key, value, { ttlMs: keeps ? leftMs : ttlMs, keepTtl, context: entry });
         }
         const sent = now();
         try {

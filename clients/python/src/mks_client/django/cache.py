@@ -1,4 +1,4 @@
-"""Django's cache in a linearizable keyspace of its own: `"BACKEND": "mks_client.django.cache.MksCache"`.
+"""Django's cache in a linearizable keyspace: `"BACKEND": "mks_client.django.cache.MksCache"`.
 
 `LOCATION` may hold the addresses, and `OPTIONS` further arguments of `Client`. By default the keyspace is `cache`.
 """
@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
 
 from .. import errors
 from .._adapters import delete_all, shared_client
@@ -30,6 +30,11 @@ class MksCache(BaseCache):
     @property
     def _client(self) -> Client:
         return shared_client(**self._arguments)
+
+    def make_key(self, key: Any, version: int | None = None) -> str:
+        """Each key begins with `KEY_PREFIX` and a colon, also with a `KEY_FUNCTION`, so that `clear` finds it."""
+        made = super().make_key(key, version)
+        return made if self.key_func is default_key_func else f"{self.key_prefix}:{made}"
 
     def _ttl(self, timeout: Any) -> float | None:
         """The lifetime of a value. None if the value has expired already."""
@@ -80,7 +85,7 @@ class MksCache(BaseCache):
             total = pickle.loads(old) + delta
             return _pickled(total)
 
-        self._client.update(self.make_and_validate_key(key, version), increased, keep_ttl=True)
+        self._client.update(self.make_and_validate_key(key, version), increased)
         return total
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
@@ -106,5 +111,5 @@ class MksCache(BaseCache):
         self._client.delete_many([self.make_and_validate_key(key, version) for key in keys])
 
     def clear(self) -> None:
-        """Deletes all keys of the keyspace."""
-        delete_all(self._client)
+        """Deletes the keys of all caches with this `KEY_PREFIX`."""
+        delete_all(self._client, self._client.scan(prefix=f"{self.key_prefix}:", values=False))
