@@ -25,21 +25,21 @@ choose_release() {
   check_revision "$release"
 }
 
-# Prints the path of the cached binary of the release $1 in the profile $2.
-cached_binary() { echo "$CARGO_TARGET_DIR/released/$1/mks-$2"; }
+# Prints the path of the cached binary of the release $1 in the profile $2. $3 names another program than mks.
+cached_binary() { echo "$CARGO_TARGET_DIR/released/$1/${3:-mks}-$2"; }
 
-# Builds the release $1 in the profile $2, unless its binary is cached. All other build output is deleted.
+# Builds the binary that `cached_binary` names for the same arguments, unless it exists. Other build output is deleted.
 build_release() {
-  local binary work
-  binary=$(cached_binary "$1" "$2") work="$CARGO_TARGET_DIR/released/$1/work"
+  local binary work program=${3:-mks}
+  binary=$(cached_binary "$@") work="$CARGO_TARGET_DIR/released/$1/work"
   [ ! -x "$binary" ] || return 0
   need_toolchain
-  step "building the release $1 ($2); this is needed once"
+  step "building $program of the release $1 ($2); this is needed once"
   mkdir -p "$work/source"
   git archive "$1" | tar -x -C "$work/source"
-  (cd "$work/source" && CARGO_TARGET_DIR="$work/target" bounded "$build_timeout" cargo build --locked -p mks --profile "$2") ||
+  (cd "$work/source" && CARGO_TARGET_DIR="$work/target" bounded "$build_timeout" cargo build --locked -p "$program" --profile "$2") ||
     die "the build of $1 failed; see above"
-  mv "$(CARGO_TARGET_DIR="$work/target" built_in "$2")/mks" "$binary"
+  mv "$(CARGO_TARGET_DIR="$work/target" built_in "$2")/$program" "$binary"
   rm -rf "$work"
 }
 

@@ -43,6 +43,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          # One test builds the operator of a release.
+          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
       - name: Prepare the runner for the built-in cluster

@@ -144,6 +144,20 @@ scale_store() {
 
 # --- the lane --------------------------------------------------------------------------------------------------------
 
+# Gives the cluster the images of the last release whose stores were open by default, and the tests its manifests.
+load_open_release() {
+  local release=3784bd7 program binary
+  local -A given=([mks]=${MKS_OLD_BIN:-} [mks-operator]=${MKS_OLD_OPERATOR:-})
+  check_revision $release
+  for program in mks mks-operator; do
+    binary=${given[$program]}
+    [ -n "$binary" ] || { build_release $release dev $program; binary=$(cached_binary $release dev $program); }
+    deploy/package "$binary" "$KUBE_LOCAL_DIR/released" image >/dev/null
+  done
+  git show $release:deploy/kubernetes/operator.yaml >"$KUBE_LOCAL_DIR/released/operator.yaml"
+  "$kube_local" load-image "$KUBE_LOCAL_DIR"/released/*.tar
+}
+
 # Runs the tests of the filterset $2, with logs in $1. Those of the binary `cluster` get a cluster of their own.
 run_kubernetes_tests() (
   local lack image on_cluster='binary_id(mks-operator::cluster)'
@@ -157,6 +171,9 @@ run_kubernetes_tests() (
   skopeo copy --quiet "docker-archive:$image" "docker-archive:$KUBE_LOCAL_DIR/next.tar:localhost/mks:next"
   "$kube_local" up
   "$kube_local" load-image "$KUBE_LOCAL_DIR"/*.tar
+  if [[ ${test_options[*]} == *ignored* ]] && has_tests operator "($2) & $on_cluster & test(/^upgrade::/)"; then
+    load_open_release
+  fi
   # shellcheck disable=SC2034
   test_wrapper=("$kube_local" exec)
   run_tests "$1/cluster" operator "($2) & $on_cluster"

@@ -140,9 +140,10 @@ type ClusterRule = fn(&Spec, &Seen, &Cluster) -> Option<Decision>;
 
 /// Rules that apply even if no node responds. Their order ensures that nothing is created while a key or the data is
 /// missing.
-const RULES: [Rule; 12] = [
+const RULES: [Rule; 13] = [
     objects::pause,
     objects::suspend,
+    objects::keep_tls,
     objects::require_keys,
     objects::report_lost_data,
     backups::mark_volumes,

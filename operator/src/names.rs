@@ -12,6 +12,9 @@ pub(crate) const NODE: &str = "cache.andrewdelph.com/node";
 pub(crate) const STAGE: &str = "cache.andrewdelph.com/stage";
 /// The annotation of a `StatefulSet` and of its pod with their revision.
 pub(crate) const REVISION: &str = "cache.andrewdelph.com/revision";
+/// The annotation of a `StatefulSet` with the version of the operator that has written it.
+pub(crate) const OPERATOR: &str = "cache.andrewdelph.com/operator";
+pub(crate) const OPERATOR_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The annotation that stores [`crate::seen::Seen::highest`] on the Secret of the cluster key.
 pub(crate) const HIGHEST: &str = "cache.andrewdelph.com/highest-node";
 /// The annotation of a volume with the state of the [`Restore`].
@@ -24,6 +27,8 @@ pub(crate) const CLUSTER: &str = "cache.andrewdelph.com/cluster";
 pub(crate) const TARGET: &str = "kubernetes";
 /// The user, and the role, for Prometheus.
 pub(crate) const MONITOR: &str = "monitor";
+/// The entries of a Secret with a certificate.
+pub(crate) const TLS_FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
 pub(crate) const CLIENT_PORT: u16 = 7400;
 pub(crate) const PEER_PORT: u16 = 7401;

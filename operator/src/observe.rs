@@ -1,7 +1,9 @@
 //! Reads a store from Kubernetes and from its nodes.
 
 use crate::manifests::{job, objects, settings};
-use crate::names::{CLUSTER, NODE, RESTORE, RESTORE_STATES, RESTORES, REVISION, STAGE, STAGES};
+use crate::names::{
+    CLUSTER, NODE, OPERATOR, OPERATOR_VERSION, RESTORE, RESTORE_STATES, RESTORES, REVISION, STAGE, STAGES,
+};
 use crate::nodes;
 use crate::resource::Number;
 use crate::secrets::{self, Secrets};
@@ -65,6 +67,8 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
         }
     }
     seen.pods = sets.iter().filter_map(|(number, set)| Some(((*number)?, pod(set, pods.get(number))))).collect();
+    let is_inherited = |set: &StatefulSet| set.annotations().get(OPERATOR).is_none_or(|its| its != OPERATOR_VERSION);
+    seen.inherited = sets.iter().filter(|(_, set)| is_inherited(set)).filter_map(|(number, _)| *number).collect();
     let secrets = Secrets::read(store, seen.nodes()).await?;
     seen.secrets = secrets.freshness();
     seen.highest = secrets.highest();

@@ -188,9 +188,9 @@ pub struct Storage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Security {
     /// No TLS and no users.
-    #[default]
     None,
     /// TLS and users. The operator issues and renews the certificates.
+    #[default]
     Managed,
     /// TLS and users. The user provides the Secrets with certificates.
     External,

@@ -1,7 +1,7 @@
 //! The cluster key and the certificates of a store. Secrets with certificates have the layout of cert-manager.
 
 use crate::manifests::target;
-use crate::names::{HIGHEST, MONITOR, STORE};
+use crate::names::{HIGHEST, MONITOR, STORE, TLS_FILES};
 use crate::resource::{Number, Security, Target};
 use crate::seen::{Freshness, Secret};
 use crate::store::Store;
@@ -21,7 +21,6 @@ use tempfile::TempDir;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 const CA_YEARS: u32 = 10;
-const FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
 /// The Secrets of a store, as one pass has read them. They are also written to a private directory, because `mks-tls`
 /// reads files.
@@ -37,7 +36,11 @@ impl Secrets {
         let security = store.resource.spec.security;
         let mut wanted = vec![Secret::Key];
         if security != Security::None {
-            wanted.extend([Secret::Ca, Secret::Admin, Secret::Monitor].into_iter().chain(nodes.map(Secret::Node)));
+            wanted.extend([Secret::Ca, Secret::Admin, Secret::Monitor]);
+        }
+        // A new resource without TLS may find the volumes of a store that had it.
+        if security != Security::None || store.resource.status.cluster.is_none() {
+            wanted.extend(nodes.map(Secret::Node));
         }
         let api = store.api::<core::Secret>();
         let names: Vec<_> = wanted.iter().map(|secret| store.names.secret(*secret)).collect();
@@ -49,7 +52,7 @@ impl Secrets {
     }
 
     fn save(&self) -> std::io::Result<()> {
-        for (secret, name) in self.found.keys().flat_map(|secret| FILES.map(|name| (*secret, name))) {
+        for (secret, name) in self.found.keys().flat_map(|secret| TLS_FILES.map(|name| (*secret, name))) {
             let Some(bytes) = self.bytes(secret, name) else { continue };
             std::fs::File::options()
                 .write(true)

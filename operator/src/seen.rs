@@ -30,6 +30,8 @@ pub struct Seen {
     pub lost_volumes: BTreeSet<Number>,
     /// The `StatefulSet` of each node.
     pub pods: BTreeMap<Number, Pod>,
+    /// The nodes whose `StatefulSet` was written by another version of the operator.
+    pub inherited: BTreeSet<Number>,
     /// The cluster state. `None` if no node responds, or the cluster has not formed.
     pub cluster: Option<Cluster>,
     /// The Job that restores a backup. It is read only while the store awaits its restore.

@@ -21,7 +21,7 @@ createNamespace: false
 # Only one release can own the CRD. Turn this off in further releases, and give each its own `namespaces`.
 crds: {enabled: true}
 
-# The stores that the options below are for: [{namespace: shop, name: store, tls: true}].
+# The stores that the options below are for: [{namespace: shop, name: store}]. Add `tls: false` for `security: None`.
 stores: []
 # `serviceMonitor` and `alerts` need the Prometheus Operator. Set `labels` to those that your Prometheus selects.
 serviceMonitor: {enabled: false, labels: {}}

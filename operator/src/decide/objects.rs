@@ -17,6 +17,18 @@ pub(super) fn suspend(spec: &Spec, seen: &Seen) -> Option<Decision> {
         .then(|| Decision { actions, ..Phase::Suspended.report("all nodes are stopped, and their volumes stay") })
 }
 
+/// Does not start the nodes of a secure store without TLS. The API server refuses that change of a resource, but not a
+/// new resource for the same volumes.
+pub(super) fn keep_tls(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let certified = seen.nodes().find(|number| seen.secrets.contains_key(&Secret::Node(*number)))?;
+    let message = format!(
+        "`security` is None, but the Secret NAME-node-{certified} shows that this store has TLS. No node was started. \
+         Delete this resource, and apply it with its earlier `security`. If an earlier store has left the Secret, \
+         delete the Secret"
+    );
+    (spec.security == Security::None).then(|| Phase::InvalidSpec.report(message))
+}
+
 /// Creates the cluster key and the CA for a new store, and reports their loss for an existing store.
 ///
 /// With a new key or CA, restarted nodes could not reach the others, and node 1 might bootstrap a second cluster.
@@ -24,7 +36,10 @@ pub(super) fn require_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let needed = [Some((Secret::Key, "key")), (spec.security == Security::Managed).then_some((Secret::Ca, "ca"))];
     let (secret, suffix) = needed.into_iter().flatten().find(|(secret, _)| !seen.secrets.contains_key(secret))?;
     if seen.was_bootstrapped() {
-        let message = format!("the Secret NAME-{suffix} is missing, and the store has data. Restore the Secret");
+        let mut message = format!("the Secret NAME-{suffix} is missing, and the store has data. Restore the Secret");
+        if secret == Secret::Ca && seen.cluster_id.is_none() {
+            message += ". If the store never had TLS, delete this resource, and apply it with `security: None`";
+        }
         return Some(Phase::KeyLost.report(message));
     }
     Phase::Forming.act("creating the keys", [Action::Issue(secret)])

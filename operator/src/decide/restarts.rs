@@ -7,11 +7,12 @@ use crate::seen::{Cluster, Health, Pod, Seen};
 /// Updates the template of a node that does not serve, so that a corrected setting reaches the node.
 ///
 /// A failing node is updated immediately. The new template may itself be broken, so a node that may still recover waits
-/// until all updated pods run.
+/// until all updated pods run. The template of another operator may lack a setting that the node's image needs.
 pub(super) fn repair(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let mut updated = wanted(spec, seen).filter(|(_, pod)| pod.revision == seen.revision);
     let is_safe = updated.all(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
-    let failing = outdated(spec, seen).find(|(_, pod)| matches!(pod.health, Health::Failing(_)));
+    let inherited = wanted(spec, seen).filter(|(number, _)| seen.inherited.contains(number));
+    let failing = outdated(spec, seen).chain(inherited).find(|(_, pod)| matches!(pod.health, Health::Failing(_)));
     let (number, _) =
         failing.or_else(|| outdated(spec, seen).find(|(_, pod)| is_safe && pod.health != Health::Ready))?;
     Phase::Restarting.act(format!("updating node {number}, which does not serve"), [Action::Restart(number)])

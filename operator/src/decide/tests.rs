@@ -35,7 +35,7 @@ impl Case {
             cluster: Some(cluster),
             ..Seen::default()
         };
-        let mut case = Self { spec: Spec { size: size as usize, ..Spec::default() }, seen };
+        let mut case = Self { spec: Spec { size: size as usize, security: Security::None, ..Spec::default() }, seen };
         (1..=size).for_each(|number| case.add(number, Stage::Member, Some(MemberState::Up)));
         case
     }
@@ -108,6 +108,29 @@ fn keys_are_made_only_for_a_store_without_data() {
     assert!(case.assert_decides(Phase::KeyLost, &[]).contains("-key "));
     case.seen.volumes.clear();
     case.assert_decides(Phase::Forming, &[Action::Issue(Secret::Key)]);
+}
+
+#[test]
+fn a_new_resource_for_old_volumes_turns_tls_neither_on_nor_off() {
+    let mut case = Case::of(3);
+    case.seen = Seen { volumes: case.seen.volumes, secrets: case.seen.secrets, ..Seen::default() };
+    case.spec.security = Security::Managed;
+    assert!(case.assert_decides(Phase::KeyLost, &[]).contains("`security: None`"));
+    case.spec.security = Security::None;
+    case.seen.secrets.insert(Secret::Node(2), Freshness::Fresh);
+    assert!(case.assert_decides(Phase::InvalidSpec, &[]).contains("NAME-node-2"));
+}
+
+#[test]
+fn the_template_of_another_operator_is_replaced_only_if_its_node_fails() {
+    let mut case = Case::of(3);
+    case.seen.inherited = [1, 2, 3].into();
+    case.assert_decides(Phase::Available, &[]);
+    case.kill(2);
+    case.pod(2).health = Health::Failing("a setting is missing".into());
+    case.assert_decides(Phase::Restarting, &[Action::Restart(2)]);
+    case.seen.inherited.remove(&2);
+    case.assert_decides(Phase::NodeFails, &[]);
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Builds the Kubernetes objects of a store. Objects with data or keys have no owner reference, so they survive the
 //! deletion of the resource.
 
-use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, STAGE, stage_label};
+use crate::names::{
+    CLIENT_PORT, HTTP_PORT, Names, OPERATOR, OPERATOR_VERSION, PEER_PORT, REVISION, STAGE, stage_label,
+};
 use crate::resource::{Number, Storage};
 use crate::seen::Stage;
 use serde_json::{Value, json};
@@ -55,7 +57,7 @@ pub(crate) fn volume(names: &Names, number: Number, stage: Stage, storage: &Stor
 /// has left.
 pub(crate) fn stateful_set(names: &Names, number: Number, revision: &str, pod: &Value) -> Value {
     let mut metadata = metadata(names, Some(number));
-    metadata["annotations"] = json!({ REVISION: revision });
+    metadata["annotations"] = json!({ REVISION: revision, OPERATOR: OPERATOR_VERSION });
     json!({ "metadata": metadata, "spec": {
         "replicas": 1,
         "serviceName": names.object(Some(number)),

@@ -3,7 +3,7 @@
 use super::overlay::merge;
 use super::settings;
 use super::target::{self, SECRET_MODE};
-use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION};
+use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, TLS_FILES};
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Secret, Seen};
 use serde_json::{Value, json};
@@ -50,6 +50,10 @@ impl Template<'_> {
         let mut secrets = vec![json!({ "secret": { "name": names.secret(Secret::Key) } })];
         if spec.security != Security::None {
             secrets.push(json!({ "secret": { "name": names.secret(Secret::Node(number)) } }));
+            // For `kubectl exec`. The cluster key beside it already gives all rights.
+            let items = TLS_FILES.map(|file| json!({ "key": file, "path": format!("admin/{file}") }));
+            secrets
+                .push(json!({ "secret": { "name": names.secret(Secret::Admin), "items": items, "optional": true } }));
         }
         let mut pod = json!({ "metadata": { "labels": names.labels(Some(number)) }, "spec": {
             "automountServiceAccountToken": false,
@@ -116,11 +120,13 @@ impl Template<'_> {
         }
         // For `kubectl exec POD -- mks ...`.
         let mut variables = vec![("MKS_ADDR".to_owned(), "localhost".to_owned())];
-        if spec.security != Security::None {
+        if spec.security == Security::None {
+            own.push(("security.insecure", "true".into()));
+        } else {
             let files = [("tls.ca", "ca.crt"), ("tls.cert", "tls.crt"), ("tls.key", "tls.key")];
             own.extend(files.map(|(setting, file)| (setting, format!("/etc/mks/{file}"))));
             own.push(("security.users", "true".into()));
-            variables.push(("MKS_CA".into(), "/etc/mks/ca.crt".into()));
+            variables.push(("MKS_CERTS".into(), "/etc/mks/admin".into()));
         }
         // The error can be ignored: with invalid settings, the operator creates and updates no pod.
         let users = settings::of(spec).unwrap_or_default();
@@ -164,7 +170,10 @@ mod tests {
         let revision = |spec| with(spec, |template| template.revision());
         let inputs = br#"["mks:1","None",{"a":{"b":{"c":1,"d":2}}},null,null,null]"#;
         let config = json!({ "a": { "b": { "d": 2, "c": 1 } } });
-        assert_eq!(revision(json!({ "size": 9, "lost": [1], "config": config })), blake3::hash(inputs).to_hex()[..16]);
+        assert_eq!(
+            revision(json!({ "size": 9, "security": "None", "lost": [1], "config": config })),
+            blake3::hash(inputs).to_hex()[..16]
+        );
         assert_ne!(revision(json!({ "restartedAt": "today" })), revision(json!({})));
     }
 
@@ -176,6 +185,15 @@ mod tests {
         let inputs = br#"{"keySecret":"key","s3":{"url":"s3://b/p"}}"#;
         let scheduled = revision(json!({ "backup": { "target": target, "every": "1h", "keep": 3 } }));
         assert_eq!(scheduled, format!("{plain}-{}", &blake3::hash(inputs).to_hex()[..16]));
+    }
+
+    #[test]
+    fn a_node_is_open_only_if_the_spec_says_so() {
+        let pod = |spec| with(spec, |template| template.of(1, &Seen::default())).to_string();
+        let (default, open) = (pod(json!({})), pod(json!({ "security": "None" })));
+        for (variable, is_secure) in [("TLS__CERT", true), ("SECURITY__USERS", true), ("SECURITY__INSECURE", false)] {
+            assert_eq!((default.contains(variable), open.contains(variable)), (is_secure, !is_secure), "{variable}");
+        }
     }
 
     #[test]

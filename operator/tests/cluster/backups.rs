@@ -3,9 +3,9 @@
 use crate::harness::{Store, shell};
 use k8s_openapi::jiff::Timestamp;
 
-/// Applies a file of the manual, with TLS and users. Few partitions make the backups quick.
+/// Applies a file of the manual. Few partitions make the backups quick.
 fn apply(store: &Store, file: &str) {
-    let edit = r"s/^  size: 3$/&\n  security: Managed\n  config: {cluster: {partition_bits: 3}}/";
+    let edit = r"s/^  size: 3$/&\n  config: {cluster: {partition_bits: 3}}/";
     shell(&format!("sed '{edit}' deploy/kubernetes/{file} | kubectl -n {} apply -f -", store.namespace));
 }
 

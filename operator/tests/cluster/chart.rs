@@ -13,7 +13,7 @@ fn the_plain_file_is_made_from_the_chart() {
 fn the_options_of_the_chart_give_their_objects() {
     let options = "helm template deploy/kubernetes/chart -n ops --set 'namespaces={default},zones=false' \
         --set serviceMonitor.enabled=true,alerts.enabled=true,networkPolicy.enabled=true \
-        --set-json 'stores=[{\"namespace\":\"default\",\"name\":\"store\",\"tls\":true}]'";
+        --set-json 'stores=[{\"namespace\":\"default\",\"name\":\"store\"}]'";
     let all = shell(options);
     for part in ["kind: ServiceMonitor", "name: store-monitor", "alert: MksCritical", "--namespaces=default"] {
         assert!(all.contains(part), "{part}");
@@ -29,6 +29,7 @@ fn the_chart_honours_a_value_or_refuses_it() {
         ("crds.enabled=false", "CustomResourceDefinition", false),
         // `helm upgrade --reuse-values` lacks the values that an earlier chart did not have.
         ("crds=null", "CustomResourceDefinition", true),
+        ("serviceMonitor.enabled=true,stores[0].name=store,stores[0].tls=false", "scheme: https", false),
         ("fsGroup=0", "--fs-group=0", true),
         ("fsGroup=null", "--fs-group", false),
     ] {
@@ -92,7 +93,7 @@ async fn the_api_server_refuses_what_the_operator_can_not_do() {
         ("size: 0", "greater than or equal to 1"),
         ("size: 3, storage: {size: 5Gi}", "volumes can't shrink"),
         ("size: 3, storage: {size: 20 GB}", "use a size such as 10Gi"),
-        ("size: 3, security: Managed", "TLS can't be turned on or off"),
+        ("size: 3, security: None", "TLS can't be turned on or off"),
         ("size: 3, backup: {target: {plain: true}}", "either s3 or volume"),
         ("size: 3, backup: {target: {s3: {url: 's3://b', instanceRole: true}}}", "either keySecret"),
         ("size: 3, backup: {target: {s3: {url: 's3://b'}, plain: true}}", "either credentialsSecret"),

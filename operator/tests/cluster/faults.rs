@@ -57,10 +57,16 @@ async fn a_kubernetes_node_is_drained_and_another_one_is_killed_and_returns() {
 #[ignore = "nightly"]
 async fn three_nodes_run_without_the_operator_and_come_back_together() {
     let store = Store::within("plain").await;
-    store.kubectl(r#"create secret generic store-key --from-literal=cluster.key="$(openssl rand -hex 32)""#);
+    let home = tempfile::tempdir().unwrap();
+    let secure = home.path().join("secure").display().to_string();
+    shell(&format!("$MKS_BIN cert init {secure} --node={{1=store-1,2=store-2,3=store-3}}.plain.svc,store.plain.svc"));
+    for holder in ["admin", "node-1", "node-2", "node-3"] {
+        store.kubectl(&format!("create secret generic store-{holder} --from-file {secure}/{holder}"));
+    }
     store.kubectl("apply -f deploy/kubernetes/three-nodes.yaml");
     let writer = Writer::start(&store, OUTAGE);
     writer.await_progress(&store).await;
+    assert!(store.curl("store", "/get?key=0").contains("TLS_REQUIRED") && store.mks("whoami").contains("admin"));
     store.kubectl("delete pods --all");
     writer.await_progress(&store).await;
     writer.check().await;

@@ -81,7 +81,21 @@ impl Store {
     /// Runs the command line client in a pod that is ready.
     #[track_caller]
     pub(crate) fn mks(&self, arguments: &str) -> String {
-        self.kubectl(&format!("exec service/store -- mks --cluster-key /etc/mks/cluster.key {arguments}"))
+        self.kubectl(&format!("exec service/store -- mks {arguments}"))
+    }
+
+    /// Sends a request without TLS and without a credential to the HTTP port of `host`. Returns the answer.
+    pub(crate) fn curl(&self, host: &str, path: &str) -> String {
+        let service = format!("store.{}.svc", self.namespace);
+        shell(&format!(
+            "curl -sS --noproxy '*' --retry 20 --retry-connrefused -H 'Host: {host}' 'http://{service}:7402{path}'"
+        ))
+    }
+
+    /// Deletes the resource, and waits until its pods are gone. Volumes and Secrets stay.
+    pub(crate) async fn delete(&self) {
+        self.kubectl("delete mks store");
+        self.eventually("all pods are gone", async || self.pod_ids().await.is_empty()).await;
     }
 
     /// `minAvailable` of the disruption budget.

@@ -9,6 +9,9 @@ async fn the_sample_grows_and_shrinks_although_the_operator_is_killed() {
     store.kubectl("apply -f deploy/kubernetes/sample.yaml");
     assert_eq!(store.reaches("Available").await.nodes, [1, 2, 3, 4, 5]);
     assert!(store.mks("node list").contains("zone-"));
+    assert!(store.curl("store", "/get?key=a").contains("TLS_REQUIRED"));
+    let anonymous = "! kubectl -n sample exec service/store -- mks --certs /etc/mks get a 2>&1";
+    assert!(shell(anonymous).contains("UNAUTHENTICATED"), "the certificate of a node is no user");
     let writer = Writer::start(&store, RETRIES);
     store.kubectl(r#"patch mykeystore store --type=merge -p '{"spec":{"size":7}}'"#);
     store.reaches("Scaling").await;
@@ -29,7 +32,7 @@ async fn the_sample_grows_and_shrinks_although_the_operator_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_secure_store_restarts_one_node_at_a_time_and_a_typo_stops_at_the_first() {
     let store = Store::within("secure").await;
-    let apply = |more: &str| store.apply(&format!("size: 3, security: Managed, {more}"));
+    let apply = |more: &str| store.apply(&format!("size: 3, {more}"));
     apply("");
     store.reaches("Available").await;
     assert!(store.mks("user list").contains("monitor"));
@@ -76,15 +79,38 @@ async fn data_survives_the_deletion_of_all_pods_and_of_the_resource() {
     writer.await_progress(&store).await;
 
     let key = store.kubectl(r"get secret store-key -o jsonpath='{.data.cluster\.key}' | base64 -d");
+    store.delete().await;
+    store.apply("size: 3, security: None");
+    assert!(store.reaches("InvalidSpec").await.message.contains("this store has TLS"));
     store.kubectl("delete mks/store secret/store-key");
-    store.eventually("all pods are gone", async || store.pod_ids().await.is_empty()).await;
     store.apply("size: 3");
     assert!(store.reaches("KeyLost").await.message.contains("Secret store-key"));
-    assert_eq!(store.kubectl("get statefulsets,secrets -o name"), "");
+    assert_eq!(store.kubectl("get secret store-key --ignore-not-found"), "");
+    assert_eq!(store.kubectl("get statefulsets -o name"), "");
     store.kubectl(&format!("create secret generic store-key --from-literal=cluster.key={key}"));
     assert_eq!(store.reaches("Available").await.cluster, cluster);
     writer.await_progress(&store).await;
     writer.check().await;
+}
+
+#[tokio::test]
+async fn an_open_store_serves_the_names_of_its_services_and_does_not_become_secure() {
+    let store = Store::within("open").await;
+    store.apply("size: 1, security: None");
+    store.reaches("Available").await;
+    store.mks("put greeting hello");
+    for host in ["store", "store.open", "store-1.open", "store.open.svc", "store.open.svc.cluster.local"] {
+        assert_eq!(store.curl(host, "/get?key=greeting").trim(), "hello", "{host}");
+    }
+    assert!(store.curl("foreign.example", "/get?key=greeting").contains("UNKNOWN_HOST"));
+
+    store.delete().await;
+    store.apply("size: 1");
+    assert!(store.reaches("KeyLost").await.message.contains("`security: None`"));
+    store.delete().await;
+    store.apply("size: 1, security: None");
+    store.reaches("Available").await;
+    assert_eq!(store.curl("store", "/get?key=greeting").trim(), "hello");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

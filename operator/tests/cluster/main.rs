@@ -9,4 +9,5 @@ mod faults;
 mod harness;
 mod life;
 mod manual;
+mod upgrade;
 mod writer;

@@ -83,14 +83,16 @@ spec:
                       type: string
                 security:
                   description: >-
-                    None: no TLS and no users. Managed: both, and the operator issues and renews certificates.
-                    External: both, and you provide the Secrets with certificates.
+                    Managed: TLS and users, and the operator issues and renews certificates. External: both, and you
+                    provide the Secrets with certificates. None: every pod may read and delete all data.
                   type: string
                   enum: [None, Managed, External]
-                  default: None
+                  default: Managed
                   x-kubernetes-validations:
                     - rule: self == oldSelf || self != 'None' && oldSelf != 'None'
-                      message: TLS can't be turned on or off. Export the data, and import it into a new store
+                      message: >-
+                        TLS can't be turned on or off. Write `security: None` for a store that has none. To change it,
+                        restore a backup into a new store
                     - rule: self == oldSelf || self == 'None' || oldSelf != 'External'
                       message: a store can't change to a new CA in one step
                 config:

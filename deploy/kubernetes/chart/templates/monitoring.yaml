@@ -25,7 +25,7 @@ spec:
     matchExpressions: [{key: cache.andrewdelph.com/node, operator: Exists}]
   endpoints:
     - port: http
-      {{- if .tls }}
+      {{- if dig "tls" true . }}
       scheme: https
       tlsConfig:
         serverName: {{ .name }}.{{ .namespace | default $.Release.Namespace }}.svc

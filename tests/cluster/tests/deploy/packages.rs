@@ -46,3 +46,8 @@ fn the_unit_is_hardened_and_both_engines_work_within_its_limits() {
 fn the_compose_file_survives_a_killed_container_and_scales() {
     isolated("compose", &["podman", "podman-compose", "umoci", "skopeo", "haproxy", "prometheus"], &[]);
 }
+
+#[test]
+fn the_image_is_open_only_on_request_and_forms_a_secure_cluster() {
+    isolated("image", &["podman", "umoci", "skopeo"], &[]);
+}
