@@ -126,8 +126,14 @@ impl Subject<'_> {
             ["mks apply $k add 7", "mks view $k"].into_iter().for_each(refuses);
             return if delete == WhileFailing::Works { drop(run("mks del $k")) } else { refuses("mks del $k") };
         }
-        let siblings = run("write 7; write 8; value");
-        assert!(siblings.contains('7') && siblings.contains('8'), "{:?}: {siblings}", self.kind);
+        assert_eq!(run("write 7; value"), "7", "{:?}: a key without a conflict needs no resolver", self.kind);
+        run("write 8");
+        if self.kind.while_plugin_fails(Feature::Get) == WhileFailing::RefusedOnConflict {
+            ["mks get $k", "mks export -k $name"].into_iter().for_each(refuses);
+        } else {
+            let siblings = run("value");
+            assert!(siblings.contains('7') && siblings.contains('8'), "{:?}: {siblings}", self.kind);
+        }
         run(if self.kind.has(Feature::Context) { "mks del $k --context $(context)" } else { "mks del $k" });
         if delete == WhileFailing::Works { assert_eq!(run("value"), "") } else { refuses("mks get $k") }
     }

@@ -136,13 +136,12 @@ async fn a_failing_resolver_keeps_all_versions_and_the_next_one_merges_them() {
     for value in ["milk", "bread", POISON, "tea", "eggs"] {
         write(&cluster, 1, value).await;
     }
-    let shows_all = async |cluster: &Cluster| {
-        let shown = held(cluster, 2).unwrap_or_default();
-        ["bread\nmilk", POISON, "tea", "eggs"].iter().all(|value| shown.contains(value))
-    };
-    cluster.eventually("a trap keeps all versions", shows_all).await;
+    let stored = crate::browsing::versions(cluster.node(2), "k&keyspace=words", 3).concat();
+    assert!(["bread", "milk", POISON, "tea", "eggs"].iter().all(|value| stored.contains(value)), "{stored}");
     // Failures on a single key cause no quarantine, however often the key is read.
-    (0..5).for_each(|_| drop(held(&cluster, 2)));
+    for _ in 0..5 {
+        assert_eq!(refusal(&ask(&cluster, 2, &["get", "k", "--keyspace", "words", "--r", "3"])).0, "RESOLVER_FAILED");
+    }
     assert!(shown(&cluster, 2, "fragile@1.0.0").unwrap()["quarantine"].is_null());
     for name in ["a", "b", "c", "d"] {
         for value in ["milk", POISON] {

@@ -158,10 +158,13 @@ pub(crate) async fn assert_winner(cluster: &Cluster, (keyspace, name): (&str, &s
     }
 }
 
-/// The number of versions that a read through node `id` returns.
+/// The number of versions that the owners store of a key whose resolver fails. A read through node `id` must fail.
 pub(crate) async fn versions(cluster: &Cluster, id: u64, keyspace: &str, name: &str) -> usize {
-    let found = cluster.node(id).client().get_siblings(get_request(key(keyspace, name.to_owned()))).await.unwrap();
-    found.versions.len()
+    let read = cluster.node(id).client().get_siblings(get_request(key(keyspace, name.to_owned()))).await;
+    let error = read.expect_err("only the resolver knows the value");
+    assert!(["RESOLVER_FAILED", "QUARANTINED"].contains(&error.reason()), "{error:?}");
+    let query = format!("{}&keyspace={keyspace}", name.replace(' ', "%20"));
+    crate::browsing::versions(cluster.node(id), &query, 3).len()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

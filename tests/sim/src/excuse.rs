@@ -10,7 +10,6 @@ pub enum Excuse {
     Unsynced,
     RetryAsNewWrite,
     NewTimestamp,
-    ResolverFails,
     Purged,
     DamagedCopy,
     Paused,
@@ -24,13 +23,12 @@ pub enum Excuse {
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 16] = [
+const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may be missing until their hints are delivered"),
     (Excuse::Unsynced, "unsynced", "may lose a write if a machine that counted towards W loses power"),
     (Excuse::RetryAsNewWrite, "retry as a new write", "Otherwise the retry is a new write"),
     (Excuse::NewTimestamp, "new timestamp", "its retry may get a new timestamp"),
-    (Excuse::ResolverFails, "resolver fails", "a get may return siblings"),
     (Excuse::Purged, "purged", "leaves no trace once it is purged"),
     (Excuse::DamagedCopy, "damaged copy", "one disk is lost or damaged"),
     (Excuse::Paused, "paused", "A paused node answers after its deadline"),

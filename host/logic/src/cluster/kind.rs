@@ -79,6 +79,8 @@ pub enum WhileFailing {
     Works,
     /// The write is stored beside the key's other versions, and the resolver decides later.
     Undecided,
+    /// The read fails if the key has versions between which the resolver must decide.
+    RefusedOnConflict,
     /// The read returns all values as siblings. It fails if a delete or an expiry may have removed them.
     SiblingsOrError,
     Refused,
@@ -137,6 +139,7 @@ impl WhileFailing {
         match self {
             Self::Works => "works",
             Self::Undecided => "stored, and decided later",
+            Self::RefusedOnConflict => "refused if the key has a conflict",
             Self::SiblingsOrError => "siblings, or an error",
             Self::Refused => "refused",
         }
@@ -298,7 +301,8 @@ impl KeyspaceKind {
             (Self::Siblings | Self::Linearizable, _) => WhileFailing::Works,
             (LinearizableDataType | LinearizableDocuments, F::Delete) => WhileFailing::Works,
             (DataType | Documents | LinearizableDataType | LinearizableDocuments, _) => WhileFailing::Refused,
-            (_, F::Get | F::Touch) => WhileFailing::SiblingsOrError,
+            (Self::MergeAtRead, F::Get | F::Touch) => WhileFailing::SiblingsOrError,
+            (_, F::Get | F::Touch) => WhileFailing::RefusedOnConflict,
             (Self::MergeAtRead, _) | (Self::ErasingResolver, F::Delete) => WhileFailing::Works,
             (
                 Self::LastWriteWins | Self::ErasingResolver | Self::MetadataResolver | Self::ValueResolver,

@@ -103,8 +103,6 @@ pub struct Found {
     pub listed: Listed,
     /// The value of a data type, if a filter needs it and the client does not get it.
     pub view: Option<Bytes>,
-    /// The resolver has failed, so some of the values may have replaced others.
-    pub lacks_verdict: bool,
 }
 
 /// What the coordinator must do after an owner has answered a page request.

@@ -39,7 +39,6 @@ pub use commit::{Fsync, needs_fsync, sync_writes};
 pub use concurrent::ConcurrentWrites;
 pub use memory::new_keys_limit_bytes;
 pub(crate) use memory::takes_hints;
-pub(crate) use reads::no_verdict;
 pub use reads::{Reading, merge, rivals, visible};
 
 /// The maximum number of siblings that client writes may create for one key.

@@ -20,7 +20,6 @@ mod decide;
 mod run;
 
 pub use decide::{TypePlugins, decide};
-pub(crate) use merge::no_verdict;
 pub use merge::{
     ConcurrentWrites, Fsync, MergeStats, Reading, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed,
     needs_fsync, new_keys_limit_bytes, rivals, sync_writes, visible,

@@ -8,7 +8,6 @@ use crate::model::version::{Version, value_digest};
 use crate::port::{Finding, InspectError, InspectedRow};
 use crate::protocol::error::OpError;
 use crate::protocol::page::{Filter, Listed};
-use crate::replica::no_verdict;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -44,8 +43,7 @@ impl ListOp {
     /// Returns the keys that the client gets. `findings` has one entry for each of their [`Found::rows`].
     ///
     /// # Errors
-    /// If the filter has replaced a value, but the client has asked for states. Also if it has removed only some of
-    /// the values among which a resolver has failed to decide: those that are left may be replaced ones.
+    /// If the filter has replaced a value, but the client has asked for states.
     pub fn filtered(&self, found: Vec<Found>, findings: Vec<Finding>) -> Result<Vec<Found>, OpError> {
         let mut findings = findings.into_iter();
         let mut kept = Vec::new();
@@ -56,7 +54,6 @@ impl ListOp {
                 kept.push(one);
                 continue;
             };
-            let values = listed.versions.iter().filter(|version| !version.is_tombstone()).count();
             let stays = match one.view.take().map(|_| findings.next()) {
                 None => filter_siblings(listed, &mut findings),
                 Some(Some(Finding::Replace(_))) if self.listing.show.has_values() => {
@@ -64,9 +61,6 @@ impl ListOp {
                 }
                 Some(finding) => matches!(finding, Some(Finding::Keep | Finding::Replace(_))),
             };
-            if stays && one.lacks_verdict && listed.versions.len() < values {
-                return Err(no_verdict(self.policy, &listed.key));
-            }
             if !stays && !self.shows_deletes() {
                 continue;
             }

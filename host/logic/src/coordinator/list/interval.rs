@@ -105,8 +105,8 @@ impl ListOp {
             return Ok(None);
         };
         let is_stored = self.listing.show.is_stored();
-        let (mut versions, lacks_verdict) = match is_stored {
-            true => (record.versions().to_vec(), false),
+        let mut versions = match is_stored {
+            true => record.versions().to_vec(),
             false => self.visible_versions(resolve, &key, record, wall_ms)?,
         };
         if versions.is_empty() && !is_stored {
@@ -117,37 +117,35 @@ impl ListOp {
         }
         let context = (self.policy.causal && (is_stored || !self.policy.typed())).then(|| record.context());
         let listed = Listed { key, versions, context, value_bytes: 0, is_excluded: false };
-        Ok(Some(Found { engine_key: engine_key.clone(), listed, view: None, lacks_verdict }))
+        Ok(Some(Found { engine_key: engine_key.clone(), listed, view: None }))
     }
 
-    /// The values of a record, or the versions from which the keyspace's plugin computes them. Also returns
-    /// [`Found::lacks_verdict`].
+    /// The values of a record, or the versions from which the keyspace's plugin computes them.
     fn visible_versions(
         &self,
         resolve: &dyn Resolve,
         key: &Key,
         record: &Record,
         wall_ms: u64,
-    ) -> Result<(Vec<Version>, bool), OpError> {
+    ) -> Result<Vec<Version>, OpError> {
         let policy = self.policy;
         if policy.typed() {
-            return Ok((lineage::living_states(record.versions(), wall_ms), false));
+            return Ok(lineage::living_states(record.versions(), wall_ms));
         }
         if self.listing.show == Show::Deletable {
             let values = Survivors::of(record.versions().to_vec()).values;
-            return Ok((values.into_iter().find(|value| !value.is_expired(wall_ms)).into_iter().collect(), false));
+            return Ok(values.into_iter().find(|value| !value.is_expired(wall_ms)).into_iter().collect());
         }
         let reading = Reading::of(resolve, policy, [record.clone()]);
         if !policy.role.sees_values() {
-            let lacks_verdict = reading.lacks_verdict;
-            return Ok((reading.into_values(key, wall_ms)?, lacks_verdict));
+            return reading.into_values(key, wall_ms);
         }
         let rivals = replica::rivals(policy, key, reading.record.into_versions(), wall_ms)?;
         let has_value = rivals.iter().any(|version| !version.is_absent(wall_ms));
         if rivals.len() > 1 && has_value && policy.resolver != ResolverHash::NONE {
-            return Ok((rivals, false));
+            return Ok(rivals);
         }
-        Ok((replica::visible(policy, key, rivals, None, wall_ms)?, !policy.causal))
+        replica::visible(policy, key, rivals, None, wall_ms)
     }
 }
 

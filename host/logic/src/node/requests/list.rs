@@ -237,7 +237,7 @@ impl Node {
         let has_views = needs_own_view(policy, show, op.filter().is_some());
         let (Some((mut found, stop)), PluginOutput::Many(outputs)) = (op.resume(), output) else { return };
         let mut outputs = outputs.into_iter();
-        for Found { listed, view, lacks_verdict, .. } in &mut found {
+        for Found { listed, view, .. } in &mut found {
             if has_views && !listed.versions.iter().all(Version::is_tombstone) {
                 match outputs.next() {
                     Some(PluginOutput::View(Ok(value))) => *view = Some(value),
@@ -265,7 +265,6 @@ impl Node {
                 (output, _) => {
                     let is_overloaded = matches!(output, Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))));
                     let merged = if let Some(PluginOutput::Merge(merged)) = output { merged.ok() } else { None };
-                    *lacks_verdict = merged.is_none() && !policy.causal;
                     match replica::visible(policy, &listed.key, core::mem::take(&mut listed.versions), merged, wall_ms)
                     {
                         Ok(values) => listed.versions = values,

@@ -362,20 +362,20 @@ fn owners_that_differ_are_asked_for_their_records_and_merged() {
 }
 
 #[test]
-fn a_failing_resolver_shows_all_siblings_until_it_works_again() {
+fn a_read_of_a_conflict_fails_until_the_resolver_works_again() {
     let mut solo = solo();
     let ask = |solo: &mut Solo| {
         let (old, new) = (version(2, 1, timestamp(1), Some("old")), version(3, 1, timestamp(2), Some("new")));
         let out = solo.submit(get());
         solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::of(old)))));
-        values(reply(&solo.found(N3, tag(&out), ReadOutcome::Record(Record::of(new)))))
+        reply(&solo.found(N3, tag(&out), ReadOutcome::Record(Record::of(new))))
     };
     for broken in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short] {
         solo.rules = broken;
-        assert_eq!(ask(&mut solo), [Some(Bytes::from_static(b"old")), Some(Bytes::from_static(b"new"))]);
+        assert!(matches!(ask(&mut solo), Err(OpError::NoVerdict { is_quarantined: false, .. })));
     }
     solo.rules = FakeResolver::Work;
-    assert_eq!(ask(&mut solo), [Some(Bytes::from_static(b"new"))]);
+    assert_eq!(values(ask(&mut solo)), [Some(Bytes::from_static(b"new"))]);
 }
 
 #[test]

@@ -193,16 +193,16 @@ fn a_filter_sees_the_latest_value_whichever_owner_is_stale() {
 }
 
 #[test]
-fn a_filter_shows_no_replaced_value_alone_while_the_resolver_gives_no_verdict() {
+fn a_filter_sees_no_replaced_value_while_the_resolver_gives_no_verdict() {
     let mut cluster = cluster_with(&Limits::default());
     write(&cluster, &[1], &note(LWW, "order"), (1, Some("state open")));
     write(&cluster, &[2, 3], &note(LWW, "order"), (2, Some("state paid")));
     cluster.state.keyspaces.get_mut(&LWW).unwrap().quarantined = true;
     cluster.publish_state();
     let list = |argument| filtered(Operation::List(all(LWW)), argument);
-    assert!(matches!(cluster.run(1, list("state open")), Err(OpError::NoVerdict { is_quarantined: true, .. })));
-    assert_eq!(found(&mut cluster, 1, list("state"))[0].versions.len(), 2);
-    assert_eq!(found(&mut cluster, 1, list("other")), []);
+    for argument in ["state open", "state", "other"] {
+        assert!(matches!(cluster.run(1, list(argument)), Err(OpError::NoVerdict { is_quarantined: true, .. })));
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Merges the records that owners return for a read, and decides which of their versions the client sees.
 //!
-//! A read that needs a verdict of the resolver and has none never passes one version off as the value.
+//! A read that needs a verdict of the resolver and has none fails. Only a causal keyspace can return siblings instead.
 
 use crate::index::metadata::Row;
 use crate::model::erasure::{self, Survivors};
@@ -71,7 +71,7 @@ fn erases(policy: Policy, versions: &[Version]) -> bool {
 pub struct Reading {
     pub record: Record,
     policy: Policy,
-    pub(crate) lacks_verdict: bool,
+    lacks_verdict: bool,
 }
 
 impl Reading {
@@ -167,7 +167,7 @@ pub fn rivals(policy: Policy, key: &Key, mut versions: Vec<Version>, wall_ms: u6
 /// The values that the client sees, once the resolver has made `merged` of the `rivals`, or has given no verdict.
 ///
 /// # Errors
-/// [`OpError::NoVerdict`] if a delete or an expired value among the rivals may have removed the others.
+/// [`OpError::NoVerdict`] if one of the rivals may have replaced or removed a value among them.
 pub fn visible(
     policy: Policy,
     key: &Key,
@@ -191,8 +191,9 @@ pub fn visible(
         Some(Merged::Kept(rows)) => kept(&rivals, &rows),
         None => {
             let values = rivals.iter().filter(|version| !version.is_absent(wall_ms)).count();
-            // The siblings of a causal keyspace are concurrent, so no delete among them has removed another.
-            if (1..count).contains(&values) && (values == 1 || !policy.causal) {
+            // The siblings of a causal keyspace are concurrent, so none has replaced another. But a single value
+            // beside a delete would look like the verdict.
+            if count > 1 && (values == 1 || values > 1 && !policy.causal) {
                 return Err(no_verdict(policy, key));
             }
             rivals
@@ -202,7 +203,7 @@ pub fn visible(
     Ok(versions)
 }
 
-pub(crate) fn no_verdict(policy: Policy, key: &Key) -> OpError {
+fn no_verdict(policy: Policy, key: &Key) -> OpError {
     let shown = |part: &[u8]| part[..part.len().min(KEY_BYTES_SHOWN)].escape_ascii().to_string();
     let parts = [&key.partition_key, &key.sort_key].into_iter().filter(|part| !part.is_empty());
     let parts: Vec<String> = parts.map(|part| alloc::format!("\"{}\"", shown(part))).collect();

@@ -45,10 +45,11 @@ impl Invariant for Erasure {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        // Only an old delete or an expired value can make the siblings themselves doubtful.
-        let needs_no_verdict = sim.plan.rule.is_some() && sim.plan.ttl_ms == 0 && !sim.plan.faults.has(Fault::Erase);
+        // A read lacks a verdict only if the resolver fails, or its node has not heard that deletes erase.
+        let causes = [Fault::Resolver, Fault::Quarantine, Fault::Erase];
+        let has_verdicts = sim.plan.rule.is_some() && !causes.into_iter().any(|cause| sim.plan.faults.has(cause));
         match replied.reply {
-            Err(error @ OpError::NoVerdict { .. }) if needs_no_verdict => {
+            Err(error @ OpError::NoVerdict { .. }) if has_verdicts => {
                 Err(format!("{} says: {error}", replied.node))
             }
             _ => Ok(()),

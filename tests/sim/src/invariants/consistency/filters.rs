@@ -61,7 +61,7 @@ fn wrong_read(sim: &SimState, events: &[Event]) -> Option<(Event, String)> {
     } else if workload.is_joined() {
         joins::wrong_read(sim, events)
     } else {
-        let read = visibility::violations(events, &expiries, visibility::siblings_until(sim)).into_iter().next();
+        let read = visibility::violations(events, &expiries).into_iter().next();
         read.map(|read| (read, "a wrong value".into()))
     }
 }

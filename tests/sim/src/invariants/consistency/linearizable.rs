@@ -75,7 +75,7 @@ fn check_ranges(sim: &SimState) -> Verdict {
     let wrong = if sim.plan.is_typed() {
         data_types::violations(&events, &expiries).into_iter().next().map(|(read, _)| read)
     } else {
-        visibility::violations(&events, &expiries, 0).into_iter().next()
+        visibility::violations(&events, &expiries).into_iter().next()
     };
     wrong.map_or(Ok(()), |read| Err(format!("of {:?}, nothing explains the range {read:?}", sim.keys[read.key])))
 }

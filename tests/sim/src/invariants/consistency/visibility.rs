@@ -4,12 +4,11 @@
 //! An unacknowledged write may take effect at any time after it began, or never. Values are unique, so a read
 //! identifies its write, and the check takes O(n log n).
 
-use crate::excuse::Excuse;
-use crate::fault::Fault;
 use crate::history::{Action, Event, TimeUs};
-use crate::invariants::{Invariant, Verdict};
+use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::{Expiries, Expiry, by_value};
+use mks_logic::protocol::answer::Answer;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -20,26 +19,30 @@ impl Invariant for Visibility {
         "visibility"
     }
 
+    /// Only a causal keyspace has siblings, whatever the resolver is, and also while it fails.
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        for (_, key, reply) in replied.parts.iter().filter(|_| !sim.plan.workload.is_causal()) {
+            if let Ok(Answer::Found { versions, .. }) = reply
+                && versions.len() > 1
+            {
+                return Err(format!("{} shows the siblings {versions:?} of {:?}", replied.node, sim.keys[*key]));
+            }
+        }
+        Ok(())
+    }
+
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // The other kinds of keyspaces have their own invariants.
         if !sim.plan.last_write_wins() || sim.plan.paxos.is_some() {
             return Ok(());
         }
         sim.count_history(&sim.history.events);
-        for event in &sim.history.events {
-            sim.excuses(Excuse::ResolverFails, matches!(&event.action, Action::Read(shown) if shown.len() > 1));
-        }
         let histories = sim.histories(&sim.history.events);
-        match histories.iter().flat_map(|events| violations(events, &sim.expiries(), siblings_until(sim))).next() {
+        match histories.iter().flat_map(|events| violations(events, &sim.expiries())).next() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
     }
-}
-
-/// Until this time, a read may lack the verdict of the resolver, and then shows that by returning siblings.
-pub(super) fn siblings_until(sim: &SimState) -> TimeUs {
-    if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 }
 }
 
 /// The writes of one key, indexed for binary search.
@@ -103,10 +106,8 @@ impl Writes {
 
 /// Returns the reads that violate regular register semantics. A read must return the last acknowledged write or a
 /// concurrent write.
-///
-/// A read that began before `siblings_until` may return replaced values beside such a write.
 #[must_use]
-pub fn violations(events: &[Event], expiries: &Expiries, siblings_until: TimeUs) -> Vec<Event> {
+pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<Event> {
     let expiries = by_value(events, expiries);
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
     for event in events {
@@ -118,7 +119,7 @@ pub fn violations(events: &[Event], expiries: &Expiries, siblings_until: TimeUs)
         for read in events {
             let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let explained = |value: &Option<u64>| writes.explain(*value, read.began, ended);
-            if !seen.iter().any(explained) || seen.len() > 1 && read.began >= siblings_until {
+            if !seen.iter().any(explained) || seen.len() > 1 {
                 found.push(read.clone());
             }
         }
@@ -138,7 +139,7 @@ mod tests {
 
     fn is_sound(writes: &[Event], value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {
         let read = event(Action::Read(vec![value]), began, ended);
-        violations(&[writes, &[read]].concat(), &Expiries::new(), 0).is_empty()
+        violations(&[writes, &[read]].concat(), &Expiries::new()).is_empty()
     }
 
     #[test]

@@ -102,7 +102,7 @@ fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Eve
             Some((read.clone(), why))
         })
     } else {
-        visibility::violations(events, expiries, 0).into_iter().next().map(|read| (read, "a wrong value".into()))
+        visibility::violations(events, expiries).into_iter().next().map(|read| (read, "a wrong value".into()))
     }
 }
 

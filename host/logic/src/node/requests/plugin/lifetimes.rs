@@ -45,7 +45,7 @@ impl Node {
 
     /// Writes the value that a read has found again, with the lifetime of the request.
     pub(super) fn touch(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Version>, latest: Hlc) {
-        // While the resolver fails, a read also returns values that a later write or delete has replaced.
+        // The keyspace may have got a resolver that prefers an older value during the read.
         match found.into_iter().filter(|version| version.written == latest).max_by_key(Version::timestamp) {
             Some(version) => self.write_after_read(step, tag, Update::Touch(version), None),
             None => self.finish(step, tag, Ok(Answer::Found { versions: Vec::new(), context: None, latest })),
