@@ -14,6 +14,7 @@ mod levels;
 mod lifetimes;
 mod linearizable;
 mod list;
+mod losses;
 mod merging;
 mod order;
 mod owner;

@@ -175,10 +175,10 @@ pub enum OpError {
          try again when `mks restore --status` no longer lists it"
     )]
     Restoring { keyspace: String, backup: String },
-    /// The keyspace has a loss, so a linearizable answer or a backup could lack acknowledged writes.
+    /// The keyspace has a loss, so an answer or a backup could lack acknowledged writes.
     #[error(
         "keyspace {keyspace:?} has lost copies, and may lack acknowledged writes. This attempt changed nothing; restore \
-         the keyspace from a backup, or run `mks keyspace accept-loss {keyspace}`"
+         the keyspace from a backup, or run `mks keyspace accept-loss {keyspace}`. `mks export --r 1` shows what is left"
     )]
     DataLost { keyspace: String },
     /// No owner could give a backup complete and correct records. The text says why, and what to do.

@@ -1,4 +1,4 @@
-//! A keyspace that has lost copies stays out of backups, until it is restored or its loss is accepted.
+//! A keyspace that has lost copies refuses reads and backups, until it is restored or its loss is accepted.
 
 use super::{KEYS, Shell, cluster};
 use crate::rebalancing::joined;
@@ -29,6 +29,10 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     let lost = (1..=40).map(|number| format!("k{number}")).find(is_refused).expect("node 3 had a third of the keys");
     let take = format!("mks put {lost} taken -k locks --if-absent");
     shell.fails(&take, 1, &["DATA_LOST", "mks keyspace accept-loss locks"]);
+    for read in [format!("get {lost}"), "list --count".to_owned(), "export".to_owned()] {
+        shell.fails(&format!("mks {read} -k orders"), 1, &["DATA_LOST", "mks keyspace accept-loss orders"]);
+    }
+    assert!((1..KEYS as usize).contains(&shell.export("--keyspace orders --r 1").len()));
 
     shell.succeeds(&format!("mks {}", advice.replace("--from REPOSITORY", "$REPO")));
     assert_eq!(shell.export("--keyspace orders").len(), KEYS as usize);

@@ -34,6 +34,11 @@ async fn assert_both_keys_return(mut cluster: Cluster) {
     for id in [1, 2, 1] {
         wait_whole(&cluster, id).await;
     }
+    // The nodes can't know that they have lost different keys.
+    if doctor(&cluster).contains("DATA_LOST") {
+        assert_eq!(mks_json(&cluster.addresses(), &["keyspace", "accept-loss", "default"])["name"], "default");
+        cluster.wait_same_epoch().await;
+    }
     for id in 1..=3 {
         let client = cluster.node(id).client();
         for name in ["first", "second"] {
@@ -144,14 +149,15 @@ async fn a_single_node_recovers(adapter: &str, lost: &str) {
     assert_eq!(copied.status, 0, "{copied:?}");
     cluster.node_mut(1).start();
     wait_whole(&cluster, 1).await;
-    for number in 0..50 {
-        let found = cluster.node(1).client().get_text(&format!("key {number}")).await.unwrap();
-        assert_eq!(found, Some(block(&number.to_string())));
-    }
+    assert_eq!(cluster.node(1).client().get_text("key 0").await.unwrap_err().reason(), "DATA_LOST");
     assert!(doctor(&cluster).contains("DATA_LOST") && has_damaged_store(cluster.node(1)), "{}", doctor(&cluster));
     assert_eq!(mks_json(&address, &["keyspace", "accept-loss", "default"])["name"], "default");
     cluster.eventually("the damaged store is deleted", async |cluster| !has_damaged_store(cluster.node(1))).await;
     assert!(!doctor(&cluster).contains("DATA_LOST"));
+    for number in 0..50 {
+        let found = cluster.node(1).client().get_text(&format!("key {number}")).await.unwrap();
+        assert_eq!(found, Some(block(&number.to_string())));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,6 +2,7 @@
 
 mod routing;
 mod restore;
+mod losses;
 pub(crate) mod validation;
 
 use super::dedup::{DedupResult, Retried};
@@ -63,7 +64,8 @@ impl Node {
         self.relate_to_attempts(waiter, &mut request);
         let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
         let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
-        if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, client, request)) {
+        let checked = self.check_request(&request).and_then(|()| self.check_loss(&request));
+        if let Err(error) = checked.and_then(|()| self.start_request(step, client, request)) {
             self.reply(step, waiter, Err(error));
         }
     }

@@ -18,10 +18,10 @@ fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Los
             format!("a whole write quorum had a damaged or an empty disk there: {owners}. They keep any damaged stores")
         }
     };
-    let requests = if keyspace.is_linearizable() { ", and linearizable requests fail in those partitions" } else { "" };
+    let requests = if keyspace.is_linearizable() { "requests" } else { "quorum reads and operations" };
     let text = format!(
         "keyspace {name:?} may have lost acknowledged writes and deletes in {} of {} partitions: {cause}. Backups leave \
-         the keyspace out{requests}",
+         the keyspace out, and {requests} fail in those partitions",
         partitions.len(),
         state.partitions().count()
     );
