@@ -8,8 +8,12 @@
 //! In a range, owners leave out their tombstones. A tombstone only matters if another owner has a value for its key.
 //! The interval is cut before such a key, and the next one is read with tombstones.
 //!
+//! In a linearizable keyspace, the latest of several versions may be a proposal that Paxos never chooses. So where the
+//! owners differ, the page takes the result of a linearizable read.
+//!
 //! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
+mod confirm;
 mod interval;
 mod filter;
 mod results;
@@ -28,6 +32,7 @@ use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use confirm::Confirmed;
 use interval::diff_against;
 
 /// Maximum number of records that one quorum read of a key range fetches, if a plugin must process each record.
@@ -89,6 +94,8 @@ pub struct ListOp {
     rounds: u32,
     /// Whether the previous interval ended before a value that an omitted tombstone may supersede.
     needs_tombstones: bool,
+    /// `None` unless the keys on which the owners differ need a linearizable read.
+    confirmed: Option<Confirmed>,
     /// The state of a range read that is paused until a plugin has processed its values: the keys found, and the
     /// key at which reading stopped. `None` if the read is not paused.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
@@ -150,6 +157,7 @@ impl ListOp {
             read_bytes: 0,
             rounds: 0,
             needs_tombstones: false,
+            confirmed: None,
             suspended: None,
         }
     }
@@ -200,7 +208,8 @@ impl ListOp {
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
         let Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, filter, .. } = before;
-        Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, filter, ..self }
+        let confirmed = before.confirmed.map(|_| Confirmed::default());
+        Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, filter, confirmed, ..self }
     }
 
     /// The client's request, with its key range narrowed to the keys that are still unread.
@@ -380,6 +389,7 @@ impl ListOp {
             .iter()
             .map(|owner| if let OwnerResponse::Page(page) = &owner.response { page.bytes() } else { 0 });
         let asked = self.suspended.iter().flat_map(|(found, _)| found).flat_map(|found| &found.listed.versions);
+        let asked = asked.chain(self.confirmed.iter().flat_map(Confirmed::versions));
         self.bytes + pages.sum::<usize>() + asked.map(Version::value_bytes).sum::<usize>()
     }
 

@@ -121,6 +121,8 @@ pub(crate) enum Waiter {
     Watch(Tag),
     /// The linearizable read confirms the record with this index in the page of a backup's request.
     Pack { page: Tag, record: usize },
+    /// The linearizable read with this index decides a key on which the owners differ in a range or a scan.
+    List { page: Tag, read: usize },
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
 }

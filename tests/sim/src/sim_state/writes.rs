@@ -8,9 +8,9 @@ use crate::history::{ALL_REGIONS, Action, Event, Observed, RegisterEvent};
 impl SimState {
     /// Returns the writes of all clients so far, and their expiries.
     ///
-    /// With `shows_failed`, a linearizable write whose condition has failed counts as unacknowledged: an earlier round
-    /// may have left its value on a minority of the owners.
-    pub(crate) fn all_writes(&self, shows_failed: bool) -> (Vec<Event>, Expiries) {
+    /// With `shows_failed_deletes`, a linearizable delete whose condition has failed counts as unacknowledged. An
+    /// earlier round may have left its tombstone on one owner, and owners omit their tombstones from a range.
+    pub(crate) fn all_writes(&self, shows_failed_deletes: bool) -> (Vec<Event>, Expiries) {
         let mut events = Vec::new();
         let mut expiries = Expiries::new();
         let mut add = |event: Event, expires_ms: u64| {
@@ -23,7 +23,8 @@ impl SimState {
             }
         }
         for RegisterEvent { key, call, seen, expires_ms, is_void, .. } in &self.history.registers {
-            let Some(value) = call.writes.filter(|_| !is_void && (seen.is_none() || shows_failed)) else { continue };
+            let may_show = |value: &Option<u64>| seen.is_none() || shows_failed_deletes && value.is_none();
+            let Some(value) = call.writes.filter(|value| !is_void && may_show(value)) else { continue };
             let (action, ended) = (Action::Write(value), call.ended.filter(|_| seen.is_none()));
             let observed = Observed::new();
             add(Event { key: *key, action, began: call.began, ended, observed, home: ALL_REGIONS }, *expires_ms);

@@ -31,7 +31,8 @@ pub struct Interval {
 
 impl ListOp {
     /// Merges the records that the owners returned. Each answer may stop at a different key. The result includes only
-    /// the key range that every answer covers. It ends before a value that an omitted tombstone may supersede.
+    /// the key range that every answer covers. It ends before a value that an omitted tombstone may supersede, and
+    /// before a key that still needs a linearizable read.
     #[must_use]
     pub fn interval(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let interval = self.merge_pages(resolve, wall_ms);
@@ -65,10 +66,19 @@ impl ListOp {
         }
         // An owner of an earlier release sends all its tombstones. Owners that omit theirs need no repair for that.
         differing.retain(|engine_key, held| read.contains(engine_key) && !may_lack_tombstone(held));
+        let confirmed = self.confirmed.as_ref().filter(|confirmed| confirmed.has_begun());
+        let chosen = |engine_key: &Bytes| confirmed?.record(&Key::from_engine_key(engine_key)?);
+        let mut unread = differing.keys().filter(|engine_key| confirmed.is_some() && chosen(engine_key).is_none());
+        if let Some(engine_key) = if span.reverse { unread.next_back() } else { unread.next() } {
+            let stop = span.before(engine_key);
+            read = span.split(&stop).0;
+            interval.stop = Some(stop);
+            differing.retain(|engine_key, _| read.contains(engine_key));
+        }
         let mut merged = BTreeMap::new();
         for (engine_key, held) in differing {
-            let records = held.iter().map(|(_, record)| record.clone());
-            merged.insert(engine_key, replica::merge(resolve, self.policy, records));
+            let merge = || replica::merge(resolve, self.policy, held.iter().map(|(_, record)| record.clone()));
+            merged.insert(engine_key, chosen(engine_key).cloned().unwrap_or_else(merge));
             interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
         }
         let mut add =

@@ -1,5 +1,6 @@
 //! Fills the client's page of results from merged intervals, and decides where the next read begins.
 
+use super::confirm::Confirmed;
 use super::{Found, ListOp};
 use crate::model::version::Version;
 use crate::protocol::answer::Answer;
@@ -22,10 +23,10 @@ impl ListOp {
         self.suspended.take()
     }
 
-    /// Whether the range read is paused while a plugin processes the values that were read.
+    /// Whether the read has its quorum, and waits for a plugin or for linearizable reads.
     #[must_use]
-    pub const fn awaits_plugin(&self) -> bool {
-        self.suspended.is_some()
+    pub fn is_paused(&self) -> bool {
+        self.suspended.is_some() || self.confirmed.as_ref().is_some_and(Confirmed::is_running)
     }
 
     /// Adds keys to the client's page of results, up to its limits. Returns the reply if the page is complete.

@@ -14,7 +14,7 @@ use super::plugin::PluginCall;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
-use crate::model::id::{Incarnation, Key, NodeId, PartitionId};
+use crate::model::id::{Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
@@ -54,9 +54,13 @@ impl Node {
     /// The key of a request that must be linearizable. `None` for any other request, and for a read that asks for fewer
     /// owners than a majority.
     pub(crate) fn linearizable_key<'a>(&self, request: &'a Request) -> Option<&'a Key> {
+        request.operation.key().filter(|key| self.needs_majority(request, key.keyspace))
+    }
+
+    /// Whether `keyspace` is linearizable, and `request` is no read that asks for fewer owners than a majority.
+    pub(super) fn needs_majority(&self, request: &Request, keyspace: KeyspaceId) -> bool {
         let is_weak = |keyspace: &Keyspace| request.operation.reads() && request.quorum.is_some_and(|r| r < keyspace.r);
-        let is_linearizable = |keyspace: &Keyspace| keyspace.is_linearizable() && !is_weak(keyspace);
-        request.operation.key().filter(|key| self.view.keyspace(key.keyspace).is_ok_and(is_linearizable))
+        self.view.keyspace(keyspace).is_ok_and(|keyspace| keyspace.is_linearizable() && !is_weak(keyspace))
     }
 
     /// Starts a linearizable request for `key`.
@@ -83,9 +87,9 @@ impl Node {
     }
 
     /// Whether a get must return the value of a data type. The read within that get returns the stored state, and so
-    /// does that of a backup.
+    /// do those of a backup and of a range.
     fn needs_document(&self, waiter: Waiter, key: &Key) -> bool {
-        !matches!(waiter, Waiter::Plugin(_) | Waiter::Pack { .. })
+        !matches!(waiter, Waiter::Plugin(_) | Waiter::Pack { .. } | Waiter::List { .. })
             && self.view.keyspace(key.keyspace).is_ok_and(Keyspace::typed)
     }
 
@@ -100,8 +104,10 @@ impl Node {
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
         let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
-        let proposer =
-            may_forward(waiter).then(|| self.choose_proposer(step, partition, owners, majority, &tried)).flatten();
+        // A peer would answer the read of a range with the value of a data type, and not with its state.
+        let is_typed = || self.view.keyspace(keyspace).is_ok_and(Keyspace::typed);
+        let forwards = may_forward(waiter) || matches!(waiter, Waiter::List { .. }) && !is_typed();
+        let proposer = forwards.then(|| self.choose_proposer(step, partition, owners, majority, &tried)).flatten();
         let Some(to) = proposer.filter(|owner| *owner != self.view.me) else {
             if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);

@@ -1,6 +1,7 @@
 //! Coordinates the quorum read of one page of a range or a scan. [`crate::coordinator::list`] merges the owners' pages.
 
 mod filter;
+mod confirm;
 
 use super::plugin::check_quarantine;
 use crate::cluster::QUERIES_LEVEL;
@@ -47,6 +48,8 @@ impl Node {
             return Ok(());
         }
         let op = self.list_op(step.now.mono_us, listing.clone(), QuorumOptions::of(request))?;
+        let is_for_client = !listing.show.is_stored() && !request.origin.restores();
+        let op = op.confirming(is_for_client && self.needs_majority(request, listing.span.keyspace));
         let op = op.filtering(request.filter.clone()).began((step.now.mono_us, self.view.state.epoch));
         self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: OpKind::List(Box::new(op)) });
         Ok(())
@@ -130,7 +133,7 @@ impl Node {
     /// Handles an owner's answer to the request for one page of a range or a scan.
     pub(crate) fn on_listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
-        if op.awaits_plugin() {
+        if op.is_paused() {
             return;
         }
         if let PageOutcome::StaleEpoch { current } = outcome {
@@ -167,10 +170,15 @@ impl Node {
     /// Merges the key lists from R owners, and repairs stale owners. Then runs the keyspace's plugin on the values that
     /// need it.
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let reads_max = self.confirming_reads_max();
         let Some(Op { kind: OpKind::List(op), waiter, .. }) = self.ops.get_mut(&tag) else { return };
         let waiter = *waiter;
         let Interval { found, stop, differing, failure, .. } =
             op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
+        let unconfirmed = op.begin_confirming(differing.iter().map(|(key, _)| key), reads_max);
+        if !unconfirmed.is_empty() {
+            return self.confirm_keys(step, tag, unconfirmed);
+        }
         let policy = op.policy();
         let show = op.listing().show;
         let is_filtered = op.filter().is_some();

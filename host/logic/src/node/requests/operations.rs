@@ -103,7 +103,7 @@ impl Node {
             OpKind::Write { op, .. } => self.view.are_away(now_us, op.awaited()) && !op.is_sloppy(),
             // A read that is behind its session asks the same owners again.
             OpKind::Read(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_behind(),
-            OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.awaits_plugin(),
+            OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_paused(),
             OpKind::Dedup(op) => op.is_hopeless(&self.view, now_us),
             _ => false,
         };
@@ -126,7 +126,7 @@ impl Node {
             let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Replied);
             match waited_for.map(|op| &mut op.kind) {
                 Some(OpKind::Read(_)) => self.hedge_read(step, tag),
-                Some(OpKind::List(op)) if !op.awaits_plugin() => self.hedge_list(step, tag),
+                Some(OpKind::List(op)) if !op.is_paused() => self.hedge_list(step, tag),
                 Some(OpKind::Write { op, .. }) => {
                     op.mark_owners_overdue();
                     self.call_fallbacks(step, tag);
@@ -177,6 +177,7 @@ impl Node {
             Waiter::Plugin(tag) => self.on_plugin_read(step, tag, reply),
             Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
             Waiter::Pack { page, record } => self.on_record_confirmed(step, page, record, reply),
+            Waiter::List { page, read } => self.on_key_confirmed(step, page, read, reply),
             Waiter::Replied => {}
         }
     }

@@ -2,6 +2,7 @@
 
 mod losses;
 mod offers;
+mod ranges;
 
 use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, LINEARIZABLE_LEVEL, Refusal};
 use crate::model::id::{Key, NodeId};

@@ -161,6 +161,9 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     let no_space = Err(ResolveError::NoSpace("no memory".into()));
     let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::Merge(no_space))));
     assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
+    let job = plugin_job(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
+    let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::Merge(Err(ResolveError::Failed("trap".into()))))));
+    assert!(matches!(reply(&out), Some(Err(OpError::NoVerdict { .. }))), "one may have replaced the other: {out:?}");
     let put = Request::new(Operation::Put { key: words.clone(), value: "tea".into() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put });
     assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("--deletes erase")), "{refused:?}");

@@ -49,9 +49,7 @@ impl Invariant for Erasure {
         let causes = [Fault::Resolver, Fault::Quarantine, Fault::Erase];
         let has_verdicts = sim.plan.rule.is_some() && !causes.into_iter().any(|cause| sim.plan.faults.has(cause));
         match replied.reply {
-            Err(error @ OpError::NoVerdict { .. }) if has_verdicts => {
-                Err(format!("{} says: {error}", replied.node))
-            }
+            Err(error @ OpError::NoVerdict { .. }) if has_verdicts => Err(format!("{} says: {error}", replied.node)),
             _ => Ok(()),
         }
     }

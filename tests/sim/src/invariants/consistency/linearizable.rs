@@ -3,7 +3,8 @@
 //! - The operations on each key are linearizable, with unknown outcomes and expiry.
 //! - A value keeps its revision, and a write gets a higher revision than all that were seen before it began.
 //! - No read returns a value that has expired on all clocks.
-//! - Ranges and scans are not linearizable, but each of their keys passes as a quorum read.
+//! - Ranges and scans are not linearizable, but each of their keys passes as a quorum read. None shows a value whose
+//!   condition has failed.
 
 pub(crate) mod ids;
 pub(crate) mod documents;
