@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mks_format::fault::{Fault, Reason};
 use mks_format::filter::FilterOptions;
+use mks_logic::coordinator::retry::made_ms;
 use mks_proto::context_text;
 use mks_proto::v1::{
     DeleteRangeRequest, Durability, Filter, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest,
@@ -121,16 +122,20 @@ impl Params {
     /// # Errors
     /// If a parameter is malformed.
     pub fn write_options(&mut self, context: Bytes) -> Result<WriteOptions, Fault> {
+        let request_id = self.request_id()?;
+        // A proxy or a job queue repeats a request unchanged. So a UUIDv7 counts as a retry, unless the caller knows.
+        let is_timed = request_id[..].try_into().is_ok_and(|id| made_ms(u128::from_be_bytes(id)).is_some());
+        let may_be_retry = is_timed && !self.has_value("retried");
         Ok(WriteOptions {
             w: self.number("w")?,
             durability: self.durability()?.into(),
             deadline_ms: self.number("deadline_ms")?,
             ttl_ms: self.number("ttl_ms")?,
             expires_ms: self.number("expires_ms")?,
-            request_id: self.request_id()?,
+            request_id,
             context,
             sloppy: self.flag("sloppy")?,
-            retried: self.flag("retried")?,
+            retried: self.flag("retried")? || may_be_retry,
             session: Bytes::new(),
             region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),

@@ -35,7 +35,7 @@ pub(crate) async fn wait_known(cluster: &Cluster, name: &str) {
     }
 }
 
-/// A request id for the command line. `mks` remembers the ids that it has sent, so a fixed one would count as a retry.
+/// A new `UUIDv7` as text.
 pub(crate) fn new_request_id() -> String {
     format!("{:032x}", u128::from_be_bytes(request_id()[..].try_into().unwrap()))
 }

@@ -3,7 +3,7 @@
 use mks_client::{Channel, Client, Error, Retry, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, KeyspaceDefinition, ViewRequest, WriteOptions};
-use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_binary, run};
+use mks_tests_cluster::{Cluster, DEADLINE, curl, mks_at};
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -237,31 +237,34 @@ async fn counters_and_sets_have_commands_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_repeated_through_another_node_counts_once() {
+async fn a_request_that_is_repeated_unchanged_through_another_node_counts_once() {
     let mut cluster = Cluster::of(3);
     json(&cluster.addresses(), &["keyspace", "create", "hits", "--datatype", "pn-counter"]);
     cluster.wait_same_epoch().await;
-    let add = |cluster: &Cluster, node: u64, machine: &str, more: &str| {
-        let line = format!(
-            "XDG_STATE_HOME={} {} --addr {} counter add page --keyspace hits --request-id {:032x} {more}",
-            cluster.path(machine).display(),
-            mks_binary().display(),
-            cluster.node(node).client_address(),
-            7
-        );
-        run("sh", &["-c", &line], b"")
+    let (timed, random) = (crate::conditions::new_request_id(), format!("{:032x}", 7));
+    let post = |cluster: &Cluster, node: u64, query: &str| {
+        let url = cluster.node(node).url(&format!("/v1/keyspaces/hits/apply/page?request_id={query}"));
+        curl(&["--data", "add 1", &url]).status
     };
     cluster.node_mut(3).kill();
-    assert_eq!(add(&cluster, 1, "here", "").status, 0, "a first attempt does not wait for a node that is down");
-    // Node 3 lacks the operation, and the node with its hint is down.
+    assert_eq!(post(&cluster, 1, &format!("{timed}&retried=false&deadline_ms=30000")), 200, "it does not wait");
+    let options = WriteOptions { request_id: 7_u128.to_be_bytes().to_vec().into(), ..WriteOptions::default() };
+    let first = ApplyRequest { key: Some(key("hits", "page")), operation: "add 1".into(), options: Some(options) };
+    cluster.node(1).client().apply(first).await.unwrap();
+    // Node 3 lacks the operations, and the node with their hints is down.
     cluster.node_mut(1).kill();
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
-    for (node, machine, more) in [(3, "here", "--deadline 2s"), (2, "there", "--deadline 2s --retried")] {
-        let again = add(&cluster, node, machine, more);
-        assert!([0, 4].contains(&again.status), "{again:?}");
+    for id in [&timed, &random] {
+        assert!([200, 504].contains(&post(&cluster, 3, &format!("{id}&deadline_ms=2000"))));
+        for (node, more) in [(2, None), (3, Some("--retried"))] {
+            let add = ["counter", "add", "page", "--keyspace", "hits", "--deadline", "2s", "--request-id", id];
+            let arguments = Vec::from_iter(add.into_iter().chain(more));
+            let again = mks_at(&cluster.node(node).client_address().to_string(), &arguments);
+            assert!([0, 4].contains(&again.status), "{again:?}");
+        }
     }
     cluster.node_mut(1).start();
     cluster.wait_ready();
-    assert_eq!(json(&cluster.addresses(), &["counter", "get", "page", "--keyspace", "hits", "--r", "3"])["value"], 1);
+    assert_eq!(json(&cluster.addresses(), &["counter", "get", "page", "--keyspace", "hits", "--r", "3"])["value"], 2);
 }

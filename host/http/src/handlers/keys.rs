@@ -21,6 +21,8 @@ use mks::service::convert::{self, Checker, check};
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
+use mks_logic::cluster::Keyspace;
+use mks_logic::coordinator::retry::made_ms;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request;
 use mks_proto::context_text;
@@ -313,13 +315,27 @@ pub(super) async fn call_write(
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<(Reply, TokenSigner), Fault> {
     let checked = |checker: Checker<'_>| make(checker).map(|made| (checker.disclosure(&made, usize::MAX), made));
-    let (disclosure, request) = check(handle, caller, checked)?;
+    let (disclosure, mut request) = check(handle, caller, checked)?;
+    request.retried |= may_repeat_untimed_id(handle, &request);
     let signer = handle.signer(&request);
     let mut reply = handle.call(request).await;
     disclosure.apply(&mut reply);
     drop(unread.hold(&mut reply)?);
     caller.charge(&reply);
     Ok((reply, signer))
+}
+
+/// Whether a causal write has a request id without a time, and so counts as a retry. A linearizable key recognizes such
+/// an id without that mark, and would refuse it with the mark once it has forgotten any write.
+fn may_repeat_untimed_id(handle: &Handle, request: &request::Request) -> bool {
+    let mut is_causal = false;
+    if request.request_id.is_some_and(|id| made_ms(id).is_none()) {
+        let keyspaces = &handle.state.load().keyspaces;
+        request.operation.for_each_access(|access| {
+            is_causal |= keyspaces.get(&access.keyspace).is_some_and(Keyspace::is_causal);
+        });
+    }
+    is_causal
 }
 
 /// Parses the options of a write.
