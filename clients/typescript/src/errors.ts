@@ -174,6 +174,11 @@ export class ContextNeeded extends MksError {
   override readonly reason = "CONTEXT_NEEDED";
 }
 
+/** The keyspace leaves deletes to its resolver, which has kept the value. */
+export class DeleteOverruled extends MksError {
+  override readonly reason = "DELETE_OVERRULED";
+}
+
 /** The key has the most siblings that a key may have. */
 export class TooManySiblings extends MksError {
   override readonly reason = "TOO_MANY_SIBLINGS";
@@ -229,6 +234,11 @@ export class InspectorFailed extends MksError {
 /** The other version of the data type can't read stored values of the keyspace. Nothing was changed. */
 export class UnreadableValues extends MksError {
   override readonly reason = "UNREADABLE_VALUES";
+}
+
+/** The owners have not finished the repair that comes before a change of resolver. The resolver stays. */
+export class Unrepaired extends MksError {
+  override readonly reason = "UNREPAIRED";
 }
 
 /** A plugin of the keyspace, or the filter, is stopped. This attempt wrote nothing. */

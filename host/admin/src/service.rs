@@ -5,6 +5,7 @@ mod keyspaces;
 mod members;
 mod moves;
 mod lifecycle;
+mod resolvers;
 mod copies;
 mod shadows;
 mod plugins;
@@ -17,18 +18,18 @@ mod backups;
 mod load;
 
 use futures_util::future::join_all;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt};
 use keyspaces::{keyspace_response, validator_of};
 use mks::observe::metrics::Surface;
 use mks::security::{Action, Caller};
 use mks::service::convert::Checker;
-use mks::service::handle::Handle;
+use mks::service::handle::{Handle, RepairStream};
+use mks::service::repair;
 use mks::service::status::region_name;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Owners, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
-use mks_logic::node::SyncStats;
 use mks_logic::protocol::job::HintCount;
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::alter_plugin_request::Change;
@@ -37,8 +38,8 @@ use mks_proto::v1::{
     CreateKeyspaceRequest, DropKeyspaceRequest, EpochsRequest, EpochsResponse, InstallPluginProgress,
     InstallPluginRequest, KeyspaceResponse, ListKeyspacesRequest, ListKeyspacesResponse, ListPluginsRequest,
     ListPluginsResponse, MemberStatus, MembersRequest, MembersResponse, MovesRequest, MovesResponse, PlanChangeRequest,
-    RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
-    ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
+    RemovePluginRequest, RemovePluginResponse, RepairRequest, RingRange, RingRequest, RingResponse, ScrubProgress,
+    ScrubRequest, StatusRequest, StatusResponse,
 };
 use rights::hide_samples;
 use rights::name_of;
@@ -130,9 +131,9 @@ impl AdminService {
 
     /// Starts anti-entropy for the requested partitions. Returns the anti-entropy counters from before the start, as
     /// the baseline for progress reports.
-    async fn start_repair(&self, request: RepairRequest) -> Result<SyncStats, Fault> {
+    async fn start_repair(&self, request: RepairRequest) -> Result<RepairStream, Fault> {
         let partition = self.partition(request.partition)?;
-        self.handle.repair(partition).await.ok_or_else(too_many)
+        repair::start(&self.handle, partition).await.ok_or_else(too_many)
     }
 
     fn ring(&self, caller: &Caller, request: RingRequest) -> Result<RingResponse, Fault> {
@@ -167,38 +168,15 @@ fn too_many() -> Fault {
     )
 }
 
-/// Streams the progress of an anti-entropy repair until it ends. The counts are relative to `before`, taken when the
-/// repair began.
-fn progress(handle: Handle, before: SyncStats) -> BoxStream<'static, Result<RepairProgress, Status>> {
-    let next = |state: Option<(Handle, SyncStats)>| async move {
-        let (handle, before) = state?;
-        tokio::time::sleep(PROGRESS_PERIOD).await;
-        let now = handle.view.load().sync;
-        let progress = RepairProgress {
-            left: now.demanded,
-            clean: now.clean - before.clean,
-            mended: now.repaired - before.repaired,
-            failed: now.given_up - before.given_up,
-            plugin_drift: now.plugin_drift - before.plugin_drift,
-            bytes: now.bytes - before.bytes,
-            records_sent: now.records_sent - before.records_sent,
-            records_received: now.records_received - before.records_received,
-        };
-        Some((Ok(progress), (now.demanded > 0).then_some((handle, before))))
-    };
-    stream::unfold(Some((handle, before)), next).boxed()
-}
-
 #[tonic::async_trait]
 impl Admin for AdminService {
-    type RepairStream = BoxStream<'static, Result<RepairProgress, Status>>;
+    type RepairStream = RepairStream;
     type ScrubStream = BoxStream<'static, Result<ScrubProgress, Status>>;
     type CompactStream = BoxStream<'static, Result<v1::CompactProgress, Status>>;
     type InstallPluginStream = BoxStream<'static, Result<InstallPluginProgress, Status>>;
 
     async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Self::RepairStream>, Status> {
-        let before = self.answer(self.start_repair(request.into_inner()).await)?.into_inner();
-        Ok(Response::new(progress(self.handle.clone(), before)))
+        self.answer(self.start_repair(request.into_inner()).await)
     }
 
     async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<Self::ScrubStream>, Status> {

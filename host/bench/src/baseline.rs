@@ -21,10 +21,11 @@ use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
     BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DeleteIfRequest,
     DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest, GetResponse,
-    Key, LoadReport, LoadReportRequest, NodeReport, PeerKey, PeerMessage, PluginLogReport, PluginLogRequest,
-    PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest,
-    ScanResponse, SessionRequest, SessionResponse, SessionResult, TouchRequest, Version, ViewRequest, ViewResponse,
-    WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
+    Key, LoadReport, LoadReportRequest, NodeReport, PeerKey, PeerMessage, PeerRepairRequest, PluginLogReport,
+    PluginLogRequest, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse,
+    Read, RepairProgress, ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult, TouchRequest,
+    Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found,
+    written,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -373,6 +374,12 @@ impl Peer for Service {
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
         Err(Status::unimplemented("a baseline node has no warnings"))
+    }
+
+    type RepairStream = BoxStream<'static, Result<RepairProgress, Status>>;
+
+    async fn repair(&self, _: Request<PeerRepairRequest>) -> Result<Response<Self::RepairStream>, Status> {
+        Err(Status::unimplemented("a baseline node has no anti-entropy"))
     }
 
     async fn plugin_log(&self, _: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {

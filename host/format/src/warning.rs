@@ -72,6 +72,7 @@ codes! {
     DataLost = "DATA_LOST", Critical, Cluster;
     Rebuilding = "REBUILDING", Act, Cluster;
     CopiesLowered = "COPIES_LOWERED", Act, Cluster;
+    FewCopies = "FEW_COPIES", Act, Cluster;
     RebuildWaits = "REBUILD_WAITS", Act, Node;
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;

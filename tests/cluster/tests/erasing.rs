@@ -1,4 +1,4 @@
-//! Deletes and TTLs under the resolver of the README, whose template declares that deletes erase.
+//! Deletes and TTLs under a resolver, and the change to another resolver.
 
 use crate::engines::lacks_rocksdb;
 use crate::kills::records;
@@ -103,13 +103,16 @@ async fn a_keyspace_switches_to_erasing_deletes_and_an_overruled_delete_stays_so
     ) {
         return;
     }
-    let said = succeeds(&cluster, "mks put note 'a long text' -k drafts; mks del note -k drafts");
-    assert!(said.contains("has overruled the delete") && said.contains("alter drafts --deletes erase"), "{said}");
-    succeeds(&cluster, "mks keyspace alter drafts --resolver biggest@0.1.0");
-    assert!(
-        succeeds(&cluster, "mks del note -k drafts").contains("overruled"),
-        "only its operator switches a keyspace"
-    );
+    succeeds(&cluster, "mks put note 'a long text' -k drafts; mks keyspace alter drafts --resolver biggest@0.1.0");
+    let url = format!("http://{}/v1/keyspaces/drafts", cluster.node(1).http_address());
+    for delete in [
+        "mks del note -k drafts",
+        "mks del note --all -k drafts",
+        r#"echo '{"delete": "note"}' | mks batch -k drafts"#,
+        &format!("curl -sS --fail-with-body -X DELETE {url}/keys/note"),
+    ] {
+        fails(&cluster, delete, "DELETE_OVERRULED");
+    }
 
     succeeds(&cluster, "mks keyspace alter drafts --deletes erase");
     assert_eq!(succeeds(&cluster, "mks get note -k drafts"), "a long text");
@@ -148,4 +151,46 @@ async fn a_request_that_needs_a_later_level_changes_nothing() {
     assert_eq!(put(LEVEL + 1).await.unwrap_err().reason(), "NOT_UPGRADED");
     fails(&cluster, "mks get k", "not found");
     put(LEVEL).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_erase_under_each_built_in_resolver_unless_an_operator_chooses_otherwise() {
+    let cluster = Cluster::of(1);
+    for (create, alter, deletes) in [
+        ("--resolver first-write-wins", "", "erase"),
+        ("--resolver longest", "", "erase"),
+        ("--resolver cart-merge", "", "erase"),
+        ("", "--resolver longest", "erase"),
+        ("--resolver keep-siblings", "--resolver cart-merge", "erase"),
+        ("--resolver longest --deletes resolve", "--resolver first-write-wins", "erase"),
+        ("--resolver longest --deletes resolve", "--resolver longest --w 1", "resolve"),
+    ] {
+        let commands = format!("mks keyspace create k {create}; mks --json keyspace alter k {alter} --durability os");
+        let altered = succeeds(&cluster, &format!("{commands}; mks keyspace drop k --yes"));
+        assert!(altered.contains(&format!("\"deletes\":\"{deletes}\"")), "{create}, {alter}: {altered}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_resolver_brings_back_no_version_that_one_owner_still_had() {
+    // Only the repair of the change can tell node 3 what it has missed.
+    let mut cluster = Cluster::configured(3, "[limits]\nhint_bytes_max = 0\nsync_period_ms = 3600000");
+    succeeds(&cluster, "mks keyspace create drafts");
+    until_prints(&cluster, "for key in kept gone; do mks put $key old -k drafts --w 3; done; echo stored", "stored")
+        .await;
+    cluster.node_mut(3).kill();
+    cluster.wait_down(3, &[1, 2]).await;
+    succeeds(&cluster, "mks put kept new -k drafts; mks del gone -k drafts");
+    let alter = "mks keyspace alter drafts --resolver first-write-wins";
+    fails(&cluster, alter, "n3 is down, and may hold replaced versions");
+    succeeds(&cluster, "mks touch kept --ttl never -k drafts");
+
+    // A coordinator remembers which writes an owner has missed until it restarts.
+    cluster.nodes().filter(|node| node.id() != 3).for_each(|node| node.kill());
+    cluster.nodes().for_each(|node| node.start());
+    cluster.wait_ready();
+    until_prints(&cluster, &format!("{alter} && echo altered"), "altered").await;
+    assert_eq!(succeeds(&cluster, "mks get kept -k drafts --r 3 --deadline 30s"), "new");
+    fails(&cluster, "mks get gone -k drafts --r 3 --deadline 30s", "not found");
+    assert_starts_afresh(&cluster, "gone");
 }

@@ -38,7 +38,7 @@ async fn operators_can_list_members_and_events_and_plan_a_change() {
     assert!(mks_at(&addresses, &["node", "accept", "4", "--plan"]).text().contains("will own"));
     assert_eq!(mks_at(&addresses, &["node", "accept", "4", "--plan", "--wait"]).status, USAGE, "nothing to wait for");
     for (arguments, word) in [
-        (vec!["node", "leave", "1"], "n = 3 owners"),
+        (vec!["node", "leave", "1", "2", "3"], "0 members would be left"),
         (vec!["node", "leave", "9"], "no member n9"),
         (vec!["node", "leave", "2", "--dead"], "NODE_ALIVE"),
         (vec!["node", "replace", "2", "--by", "4"], "NODE_ALIVE"),

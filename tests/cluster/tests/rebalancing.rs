@@ -1,5 +1,6 @@
 //! Rebalancing: nodes join, leave and are replaced under load, and no write is lost.
 
+use crate::security::fails;
 use mks_client::Client;
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{Cluster, Load, LwwWorkload, NodeSetup, Output, TextClient as _, mks_slow};
@@ -122,7 +123,7 @@ async fn fewer_copies_that_stop_writes_are_announced_and_can_be_taken_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replacing_the_only_owner_of_partitions_reports_their_loss() {
+async fn replacing_the_only_owner_of_partitions_needs_a_confirmation_and_reports_their_loss() {
     let mut cluster = Cluster::of(3);
     done(&cluster, &["keyspace", "create", "single", "--n", "1", "--r", "1", "--w", "1"]).await;
     cluster.node_mut(3).kill();
@@ -133,7 +134,10 @@ async fn replacing_the_only_owner_of_partitions_reports_their_loss() {
     assert!(matches!(partitions.as_u64(), Some(5 | 6)), "a third of 16: {plan}");
     assert_eq!(plan["lost"], json!([{ "keyspace": "single", "partitions": partitions, "partitions_total": 16 }]));
 
-    let output = done(&cluster, &["node", "replace", "3", "--by", "4", "--wait"]).await;
+    let (replace, epoch) = (["node", "replace", "3", "--by", "4", "--wait"], plan["epoch"].to_string());
+    let advice = format!("To accept the loss, repeat the command with --planned-in {epoch}");
+    fails(&cluster, &format!("mks {}", replace.join(" ")), &advice);
+    let output = done(&cluster, &[&replace[..], &["--planned-in", &epoch]].concat()).await;
     let loss = format!("LOST: the data of keyspace single in {partitions} of 16 partitions");
     assert!(output.stderr.contains("have lost data: single"), "before the wait: {output:?}");
     assert!(output.text().contains(&loss) && output.text().contains("Done, but data is lost"), "{output:?}");

@@ -127,7 +127,7 @@ async fn operators_see_the_size_of_keyspaces_and_compact_after_a_drop() {
     let node = cluster.node(1);
     done(node, "keyspace create big --resolver keep-siblings");
     wait_purges(&cluster, 1, "big").await;
-    let created = done(node, "keyspace create first --resolver first-write-wins");
+    let created = done(node, "keyspace create first --resolver first-write-wins --deletes resolve");
     assert!(
         created.contains("the tombstones of first stay on disk: its resolver can let a tombstone win"),
         "{created}"

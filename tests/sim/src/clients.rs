@@ -217,7 +217,7 @@ impl Clients {
             Some(Mutation::WriteQuorumShort) if writes => Some(chosen.unwrap_or(least).max(2) - 1),
             // Set no explicit quorum in runs that change the replication factor N. The quorum could become too small,
             // or larger than N.
-            _ if plan.faults.has(Fault::Copies) => None,
+            _ if plan.faults.has(Fault::Copies) || plan.follows_cluster() => None,
             _ => plan.full_read_quorum().filter(|_| !writes).or(chosen),
         }
     }

@@ -171,6 +171,11 @@ impl Plan {
         Rng::new(self.seed, part::RELEASES + (1 << 32)).pick(&fit)
     }
 
+    /// Whether the N of the keyspaces follows the size of the cluster.
+    pub(crate) const fn follows_cluster(&self) -> bool {
+        matches!(self.script, Some(Script::ShrinkAndGrow))
+    }
+
     /// Whether partitions move in this run, because the members or the replication factor change.
     #[must_use]
     pub fn moves(&self) -> bool {

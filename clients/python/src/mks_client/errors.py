@@ -170,6 +170,12 @@ class ContextNeeded(Error):
     reason = "CONTEXT_NEEDED"
 
 
+class DeleteOverruled(Error):
+    """The keyspace leaves deletes to its resolver, which has kept the value."""
+
+    reason = "DELETE_OVERRULED"
+
+
 class TooManySiblings(Error):
     """The key has the most siblings that a key may have."""
 
@@ -229,6 +235,12 @@ class InspectorFailed(Error):
     """A validator or a filter failed, took too long, or is not on this node. This attempt wrote nothing."""
 
     reason = "INSPECTOR_FAILED"
+
+
+class Unrepaired(Error):
+    """The owners have not finished the repair that comes before a change of resolver. The resolver stays."""
+
+    reason = "UNREPAIRED"
 
 
 class UnreadableValues(Error):

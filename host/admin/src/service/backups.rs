@@ -1,7 +1,7 @@
 //! `mks.v1.Backup`: the gRPC service that reads the cluster for backups, restores keyspaces and manages schedules.
 
 use super::AdminService;
-use super::keyspaces::{named, new_keyspace};
+use super::keyspaces::{copies_rule, named, new_keyspace};
 use super::rights::{SignEntry, name_of, require_keyspace_admin, signer_and_message};
 use crate::backup;
 use crate::restore;
@@ -15,8 +15,8 @@ use mks_format::pack;
 use mks_logic::backup::Undo;
 use mks_logic::cluster::access::{AccessChange, Right};
 use mks_logic::cluster::{
-    Applied, BackupChange, BeginRestore, Completed, Entry, KEYSPACES_MAX, KeptPeriods, Refusal, RestoreMode,
-    ScheduleOptions, State, Timing, UNDO_LEVEL,
+    Applied, BackupChange, BeginRestore, Completed, CopiesRule, Entry, KEYSPACES_MAX, KeptPeriods, Refusal,
+    RestoreMode, ScheduleOptions, State, Timing, UNDO_LEVEL,
 };
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::time::Hlc;
@@ -117,7 +117,8 @@ impl AdminService {
             signer_and_message(request);
         let asked = named(keyspace)?;
         let validator = asked.validator.clone();
-        let keyspace = new_keyspace(&self.handle, asked)?;
+        let keyspace = new_keyspace(&self.handle, asked.clone())?;
+        let rule = copies_rule(&self.committed_state(), &keyspace, Some(CopiesRule::DEFAULT), &asked);
         let id = restore_id(&id)?;
         let name = keyspace.name.clone();
         let mode = restore_mode(only_missing);
@@ -130,9 +131,10 @@ impl AdminService {
         let state = self.committed_state();
         let restore = state.restore_of(closed, id)?;
         // The keyspace is closed, so no client's put can come before its validator.
-        if restore.is_new && validator.is_some() && state.validator(closed).is_none() {
+        let validator = validator.filter(|_| state.validator(closed).is_none());
+        if restore.is_new && (validator.is_some() || rule.is_some() && !state.copies_rules.contains_key(&closed)) {
             let keyspace = Some(v1::KeyspaceDefinition { name: name.clone(), validator, ..Default::default() });
-            self.alter(v1::AlterKeyspaceRequest { keyspace, ..Default::default() }, sign).await?;
+            self.commit_alteration(v1::AlterKeyspaceRequest { keyspace, ..Default::default() }, rule, sign).await?;
         }
         self.handle.plugins.prepare(&state.keyspaces[&closed]).await;
         Ok(status::restore_status(&name, restore))

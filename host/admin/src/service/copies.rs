@@ -2,12 +2,14 @@
 //! replication factor changes.
 
 use super::AdminService;
-use super::keyspaces::with_declared_deletes;
-use super::keyspaces::{Validator, changed_keyspace, find_validator, keyspace_response, named, validator_of};
+use super::keyspaces::{
+    Validator, changed_keyspace, copies_rule, find_validator, keyspace_response, named, validator_of,
+};
+use super::resolvers::needs_repair;
 use super::rights::SignEntry;
 use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{Copies, Entry, Keyspace, Refusal, State};
+use mks_logic::cluster::{Copies, CopiesRule, Entry, Keyspace, Refusal, State};
 use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{AlterKeyspaceRequest, ChangePlan, Deletes, KeyspaceDefinition, KeyspaceResponse};
@@ -26,31 +28,65 @@ struct Altered {
     in_force: Copies,
     keyspace: Keyspace,
     validator: Option<Validator>,
+    rule: Option<CopiesRule>,
 }
 
 impl AdminService {
     pub(super) async fn alter(
         &self,
-        request: AlterKeyspaceRequest,
+        mut request: AlterKeyspaceRequest,
         sign: impl SignEntry,
     ) -> Result<KeyspaceResponse, Fault> {
         if request.accept_loss {
             return self.accept_loss(request, sign).await;
         }
+        let state = self.committed_state();
+        let altered = self.altered(&state, &request, None)?;
+        if needs_repair(&state, altered.id, &altered.keyspace) {
+            self.prepare_resolver(&state, &altered, &mut request, &sign).await?;
+        }
+        self.commit_alteration(request, None, sign).await
+    }
+
+    /// Repairs a keyspace before it gets the resolver of `altered`.
+    ///
+    /// If its deletes begin to erase, they do so first. Otherwise the new resolver could overrule one that is under way.
+    async fn prepare_resolver(
+        &self,
+        state: &State,
+        altered: &Altered,
+        request: &mut AlterKeyspaceRequest,
+        sign: &impl SignEntry,
+    ) -> Result<(), Fault> {
+        let (present, name) = (&state.keyspaces[&altered.id], &altered.keyspace.name);
+        // A change that the epoch log would refuse must leave no trace.
+        let seen = request.planned_in.take().map_or(state.epoch, Epoch);
+        state.clone().apply(&altered.entry(state, seen))?;
+        self.check_can_repair(state, name)?;
+        if altered.keyspace.mode.erases() && !present.mode.erases() {
+            let Copies { n, r, w } = state.copies_wanted(altered.id).unwrap_or(present.copies());
+            let keyspace = Keyspace { n, r, w, mode: altered.keyspace.mode, ..present.clone() };
+            self.propose(sign(Entry::AlterPlanned { keyspace, seen })?).await?;
+            self.members_behind(self.committed_state().epoch.0).await;
+        }
+        self.repair_all(state, name).await
+    }
+
+    /// Proposes the changes of `request`. `first_rule` says who decides N, if the epoch log has no rule for it yet.
+    pub(super) async fn commit_alteration(
+        &self,
+        request: AlterKeyspaceRequest,
+        first_rule: Option<CopiesRule>,
+        sign: impl SignEntry,
+    ) -> Result<KeyspaceResponse, Fault> {
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
             let state = self.committed_state();
-            let altered = self.altered(&state, &request).await?;
+            let altered = self.altered(&state, &request, first_rule)?;
             let begins_to_erase = altered.keyspace.mode.erases() && !state.keyspaces[&altered.id].mode.erases();
             self.try_data_type(&state, altered.id, &altered.keyspace).await?;
             let outages = self.outages_of(&state, &altered).await?;
-            let seen = request.planned_in.map_or(state.epoch, Epoch);
-            let keyspace = altered.keyspace.clone();
-            let validator = altered.validator.as_ref().map(|(_, hash)| *hash);
-            let entry = match validator == state.validators.get(&altered.id).copied() {
-                true => Entry::AlterPlanned { keyspace, seen },
-                false => Entry::AlterValidated { keyspace, seen, validator },
-            };
+            let entry = altered.entry(&state, request.planned_in.map_or(state.epoch, Epoch));
             match self.handle.propose(sign(entry)?).await {
                 // The cluster state changed after this node read it. The settings that the request omits were copied
                 // from the old state, and may be outdated. So retry with the current state.
@@ -133,7 +169,7 @@ impl AdminService {
         if let Some(seen) = request.planned_in.map(Epoch).filter(|seen| *seen != state.epoch) {
             return Err(Refusal::Stale { seen, now: state.epoch }.into());
         }
-        let altered = self.altered(&state, &request).await?;
+        let altered = self.altered(&state, &request, None)?;
         let planned = Arc::clone(&state);
         let wanted = altered.keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
@@ -144,15 +180,21 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered.response(&state) })
     }
 
-    async fn altered(&self, state: &State, request: &AlterKeyspaceRequest) -> Result<Altered, Fault> {
-        let changes = with_declared_deletes(&self.handle, state, named(request.keyspace.clone())?).await?;
+    fn altered(
+        &self,
+        state: &State,
+        request: &AlterKeyspaceRequest,
+        first_rule: Option<CopiesRule>,
+    ) -> Result<Altered, Fault> {
+        let changes = named(request.keyspace.clone())?;
         let known = state.keyspace(&changes.name);
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
         let present = validator_of(state, id);
         let validator =
             changes.validator.as_deref().map_or(Ok(present.clone()), |name| find_validator(&self.handle, name))?;
-        let keyspace = changed_keyspace(&self.handle, state, current, wanted, changes)?;
+        let keyspace = changed_keyspace(&self.handle, state, current, wanted, changes.clone())?;
+        let rule = copies_rule(state, &keyspace, state.copies_rules.get(&id).copied().or(first_rule), &changes);
         if let Some((_, new)) = validator.as_ref().filter(|_| validator != present) {
             state.check_validator(&keyspace, *new)?;
         }
@@ -163,7 +205,8 @@ impl AdminService {
             }
         }
         let at_once = state.applies_at_once(id, keyspace.copies());
-        Ok(Altered { id, in_force: if at_once { keyspace.copies() } else { current.copies() }, keyspace, validator })
+        let in_force = if at_once { keyspace.copies() } else { current.copies() };
+        Ok(Altered { id, in_force, keyspace, validator, rule })
     }
 }
 
@@ -182,8 +225,18 @@ fn check_keeps_parameters(state: &State, old_hash: ResolverHash, new_hash: Resol
 }
 
 impl Altered {
+    /// The simplest entry that makes the change, so that earlier releases can decode it if they know the change.
+    fn entry(&self, state: &State, seen: Epoch) -> Entry {
+        let (keyspace, validator) = (self.keyspace.clone(), self.validator.as_ref().map(|(_, hash)| *hash));
+        match self.rule.filter(|rule| state.copies_rules.get(&self.id) != Some(rule)) {
+            Some(rule) => Entry::AlterWithRule { keyspace, seen, validator, rule },
+            None if validator == state.validators.get(&self.id).copied() => Entry::AlterPlanned { keyspace, seen },
+            None => Entry::AlterValidated { keyspace, seen, validator },
+        }
+    }
+
     fn response(self, state: &State) -> KeyspaceResponse {
-        let Self { id, in_force: Copies { n, r, w }, keyspace, validator } = self;
+        let Self { id, in_force: Copies { n, r, w }, keyspace, validator, .. } = self;
         let wanted = keyspace.copies();
         keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, validator, wanted, state)
     }

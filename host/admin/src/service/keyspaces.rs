@@ -2,21 +2,17 @@
 
 mod deletes;
 
-pub(super) use deletes::with_declared_deletes;
-
 use super::ring;
 use deletes::with_deletes;
 use mks::service::convert::durability;
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::keyspace::definition_message;
-use mks_logic::cluster::{Copies, Feature, Keyspace, KeyspaceMode, Plugin, State};
+use mks_logic::cluster::{COPIES_RULES_LEVEL, Copies, CopiesRule, Feature, Keyspace, KeyspaceMode, Plugin, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
 
-/// The default replication factor of a keyspace. The default is capped at the ring's number of owners per partition.
-const N_DEFAULT: u8 = 3;
 const RESOLVER_DEFAULT: &str = "lww";
 /// The resolver that leaves siblings to readers.
 const KEEP_SIBLINGS: &str = "keep-siblings";
@@ -29,10 +25,10 @@ pub(super) fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDe
 
 /// Validates a new keyspace's definition, and fills in defaults for omitted settings.
 pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
-    let state = handle.state.load_full();
+    // The event loop's copy may still have the ring or the level from before a change.
+    let state = handle.epoch_log.watch().borrow().clone();
     let width = ring(&state)?.width();
-    let in_one_region = if state.regions.exist() { state.regions.copies } else { width };
-    let n = asked_n(&state, &wanted)?.unwrap_or(N_DEFAULT.min(width).min(in_one_region));
+    let n = asked_n(&state, &wanted)?.unwrap_or(state.first_n());
     if n == 0 || n > width {
         let wider = if n == 0 { "" } else { "; create it with fewer copies, then raise n with `mks keyspace alter`" };
         return Err(Fault::invalid(format!("n = {n} copies; the ring of this cluster allows 1 to {width}{wider}")));
@@ -63,10 +59,27 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         quarantined: false,
         role,
     };
-    let keyspace = check_lifetime(with_deletes(handle, keyspace, deletes)?)?;
-    // Use the latest committed state: the event loop's copy may still have the level from before an upgrade.
-    handle.epoch_log.watch().borrow().check_kind(&keyspace)?;
+    let keyspace = check_lifetime(with_deletes(handle, keyspace, None, deletes)?)?;
+    state.check_kind(&keyspace)?;
     Ok(keyspace)
+}
+
+/// Who decides the N of `keyspace` after the definition `asked`, if it had the rule `present` before. `None` for a
+/// keyspace of an earlier release whose N nobody has named since, and while such a release runs.
+pub(super) fn copies_rule(
+    state: &State,
+    keyspace: &Keyspace,
+    present: Option<CopiesRule>,
+    asked: &KeyspaceDefinition,
+) -> Option<CopiesRule> {
+    let rule = match present {
+        _ if asked.n.or(asked.regions).is_some() => Some(CopiesRule::Chosen),
+        Some(CopiesRule::Follows { r, w }) if !keyspace.is_linearizable() => {
+            Some(CopiesRule::Follows { r: asked.r.map_or(r, |_| keyspace.r), w: asked.w.map_or(w, |_| keyspace.w) })
+        }
+        unchanged => unchanged,
+    };
+    rule.filter(|_| state.level >= COPIES_RULES_LEVEL)
 }
 
 /// Completes a plugin's bare name with the version that `known` uses. Other installed versions would make the name
@@ -173,7 +186,7 @@ pub(super) fn changed_keyspace(
         quarantined: false,
         role,
     };
-    check_lifetime(with_deletes(handle, keyspace, deletes)?)
+    check_lifetime(with_deletes(handle, keyspace, Some(current), deletes)?)
 }
 
 /// What a keyspace uses a plugin for.
@@ -369,5 +382,6 @@ pub(super) fn keyspace_response(
         tombstones_stay: String::new(),
         existed: false,
         kind: keyspace.kind().name().to_owned(),
+        n_follows_cluster: state.follows_cluster(id),
     }
 }

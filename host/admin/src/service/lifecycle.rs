@@ -1,14 +1,14 @@
 //! Creates and drops keyspaces, and waits until the other members have learned of it.
 
 use super::AdminService;
-use super::keyspaces::with_declared_deletes;
 use super::keyspaces::{
-    Validator, check_same, find_validator, keyspace_response, named, new_keyspace, validator_of, with_versions_of,
+    Validator, check_same, copies_rule, find_validator, keyspace_response, named, new_keyspace, validator_of,
+    with_versions_of,
 };
 use super::rights::signer_and_message;
 use futures_util::future::join_all;
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{Applied, Entry, Keyspace, Refusal};
+use mks_logic::cluster::{Applied, CopiesRule, Entry, Keyspace, Refusal};
 use mks_logic::model::id::Epoch;
 use mks_pacing::Backoff;
 use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
@@ -53,18 +53,22 @@ impl AdminService {
         if if_not_exists && let Some((id, known)) = state.keyspace(&asked.name) {
             asked = with_versions_of(known, validator_of(&state, id), asked);
         }
-        let keyspace = new_keyspace(&self.handle, with_declared_deletes(&self.handle, &state, asked.clone()).await?)?;
+        let keyspace = new_keyspace(&self.handle, asked.clone())?;
         let validator = find_validator(&self.handle, asked.validator())?;
         // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.
-        let entry = sign(match validator {
-            Some((_, validator)) => Entry::CreateValidated { keyspace: keyspace.clone(), validator },
-            None => Entry::CreateKeyspace { keyspace: keyspace.clone() },
+        let rule = copies_rule(&self.committed_state(), &keyspace, Some(CopiesRule::DEFAULT), &asked);
+        let entry = sign(match (keyspace.clone(), validator.as_ref().map(|(_, hash)| *hash), rule) {
+            (keyspace, validator, Some(rule)) => Entry::CreateWithRule { keyspace, validator, rule },
+            (keyspace, Some(validator), None) => Entry::CreateValidated { keyspace, validator },
+            (keyspace, None, None) => Entry::CreateKeyspace { keyspace },
         })?;
         let propose = || self.propose_with_free_name(&keyspace.name, entry.clone());
         let proposed = if if_not_exists { repeat_if_unconfirmed(propose).await } else { propose().await };
         let response = match proposed {
             Ok(Applied::Keyspace(id)) => {
-                keyspace_response(id, &keyspace, validator, keyspace.copies(), &self.committed_state())
+                let state = self.committed_state();
+                let wanted = state.copies_wanted(id).unwrap_or(keyspace.copies());
+                keyspace_response(id, &keyspace, validator, wanted, &state)
             }
             Ok(Applied::Done | Applied::Opened(_)) => return Err(Fault::wrong_answer()),
             Err(fault) if if_not_exists && fault.reason == Reason::Exists => {

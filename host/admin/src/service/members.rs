@@ -12,11 +12,12 @@ use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{ChangeRequest, Entry, Load, MemberState, Plan, Refusal, State};
-use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, KeyspaceId, NodeId};
 use mks_proto::v1::{
     self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, LostData, PlaceNode,
     PlanChangeRequest, PlannedLoad, ReplaceNode, WeighNode,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::Request;
@@ -43,9 +44,24 @@ impl AdminService {
         let planned = Arc::clone(state);
         let asked = changes.to_vec();
         let plan = self.compute_plan(move || planned.plan(&asked)).await?;
+        self.check_can_lower(state, &plan)?;
         let entries = changes.iter().map(|change| Entry::Change { request: change.clone(), seen: None }).collect();
         let outages = self.outages(state, entries).await?;
         Ok(ChangePlan { outages, ..self.plan_response(state, &plan, self.notes(state, changes)) })
+    }
+
+    /// Refuses to lower N while a member is down. That member could keep one of two places, or the only one.
+    fn check_can_lower(&self, state: &State, plan: &Plan) -> Result<(), Fault> {
+        let falls = |(id, _, after): &(KeyspaceId, u8, u8)| *after < state.copies_max(*id);
+        let is_down = |node: &&NodeId| state.owns_anything(**node) && !self.seems_alive(state, **node);
+        let Some(node) = state.members.keys().find(is_down).filter(|_| plan.changes_of_n.iter().any(falls)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "keys would get fewer copies, and that needs all members, but {node} is down. Nothing was changed; start \
+             {node}, or replace it"
+        );
+        Err(Fault::new(Reason::WrongMemberState, message))
     }
 
     /// Computes a rebalancing plan on a blocking thread, so that the computation does not stall the tasks that serve
@@ -67,6 +83,9 @@ impl AdminService {
         let changes = self.change_requests(&state, request.wishes, request.force)?;
         let mut plan = self.planned(&state, &changes).await?;
         let mut seen = request.planned_in.map(Epoch);
+        if seen.is_none() {
+            check_loses_nothing(&plan)?;
+        }
         for (granted, change) in changes.iter().enumerate() {
             // Reject the request's first membership change if the epoch has advanced since the operator saw the plan.
             // Later changes skip this check, because the first change may itself advance the epoch.
@@ -92,6 +111,7 @@ impl AdminService {
         for node in plan.loads.iter().map(|load| load.node).filter(|node| is_down(*node)) {
             notes.extend(stalled_change_warning(node, plan.fetched_by(node), &advice_if_lost(state, node, &is_down)));
         }
+        notes.extend(notes_on_copies(state, plan));
         let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
         let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
         let load = |load: &Load| PlannedLoad {
@@ -193,6 +213,38 @@ impl AdminService {
         };
         EpochsResponse { epoch: state.epoch.0, events: state.history.iter().map(event).collect() }
     }
+}
+
+/// Refuses a change that gives up the last copies of partitions. The operator confirms that with the plan's epoch.
+fn check_loses_nothing(plan: &ChangePlan) -> Result<(), Fault> {
+    if plan.lost.is_empty() {
+        return Ok(());
+    }
+    let describe = |lost: &LostData| format!("{} partitions of keyspace {:?}", lost.partitions, lost.keyspace);
+    Err(Fault::invalid(format!(
+        "this would give up the last copies of {}. Nothing was changed; start their owners if you can. To accept the \
+         loss, repeat the command with --planned-in {}",
+        Vec::from_iter(plan.lost.iter().map(describe)).join(" and "),
+        plan.epoch
+    )))
+}
+
+/// One note for each change of N that follows from a plan.
+fn notes_on_copies(state: &State, plan: &Plan) -> Vec<String> {
+    let mut names: BTreeMap<(u8, u8), Vec<&str>> = BTreeMap::new();
+    for (id, before, after) in &plan.changes_of_n {
+        names.entry((*before, *after)).or_default().push(&state.keyspaces[id].name);
+    }
+    let note = |((before, after), names): ((u8, u8), Vec<&str>)| {
+        let (way, risk) = match after {
+            _ if after > before => ("rises", ""),
+            1 => ("falls", ". A lost node then takes its keys along"),
+            2 => ("falls", ". Requests then fail while one owner is down"),
+            _ => ("falls", ""),
+        };
+        format!("the number of copies (N) {way} from {before} to {after} in: {}{risk}", names.join(", "))
+    };
+    names.into_iter().map(note).collect()
 }
 
 fn lost_data(state: &State, plan: &Plan) -> Vec<LostData> {

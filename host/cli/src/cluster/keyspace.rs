@@ -12,10 +12,11 @@ use super::outages::{confirm_outages, outages_text};
 use crate::rpc::author::with_author;
 use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, table};
+use crate::ui::output::{Output, spinner, table};
 use crate::ui::units;
 use clap::{Args, Subcommand};
 use comfy_table::{Row, Table};
+use indicatif::ProgressBar;
 use kind::DeletesArg;
 use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
@@ -38,7 +39,7 @@ pub(crate) enum KeyspaceCommand {
     Create {
         /// Name of the keyspace
         name: String,
-        /// Number of owners of each key (N) [default: 3, or less if the cluster's ring has fewer owners]
+        /// Number of owners of each key (N) [default: 3; in a smaller cluster fewer, until it has three nodes]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
         n: Option<u32>,
         /// Let a majority of a key's owners agree on each write. That allows conditional writes and locks, and a get
@@ -64,7 +65,7 @@ pub(crate) enum KeyspaceCommand {
         /// Name of the keyspace
         name: String,
         /// New number of owners of each key (N). Data moves while the cluster serves; `mks moves` shows how far it is.
-        /// R and W become majorities of N, unless you set them too
+        /// R and W become majorities of N, unless you set them too. N then no longer follows the size of the cluster
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
         n: Option<u32>,
         #[command(flatten)]
@@ -106,8 +107,7 @@ pub(crate) struct DefinitionArgs {
     /// TTL of values whose write sets none: 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
-    /// Who handles deletes under a resolver other than lww [default of a new keyspace: what its resolver declares, or
-    /// else resolve]
+    /// Who handles deletes under a resolver other than lww [default for a new keyspace or another resolver: erase]
     #[arg(long, value_enum)]
     deletes: Option<DeletesArg>,
     #[command(flatten)]
@@ -235,7 +235,8 @@ async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failur
         let names = table.header().into_iter().flat_map(Row::cell_iter);
         let cells = names.zip(table.row_iter().flat_map(Row::cell_iter));
         let lines: Vec<_> = cells.map(|(name, value)| format!("{:<18}{}", name.content(), value.content())).collect();
-        lines.join("\n") + &remarks + &kind::features_text(&found)
+        let follows = if found.n_follows_cluster { "\nn follows the size of the cluster, up to 3" } else { "" };
+        lines.join("\n") + follows + &remarks + &kind::features_text(&found)
     })
 }
 
@@ -306,7 +307,10 @@ async fn alter(
         let request = with_author(request.clone());
         async move { admin.alter_keyspace(request).await }
     };
-    let mut altered = client.admin(Retry::Write, ask).await?;
+    let repairs = definition.resolver.is_some().then(|| spinner("repairing the keyspace for its new resolver"));
+    let altered = client.admin(Retry::Write, ask).await;
+    repairs.inspect(ProgressBar::finish_and_clear);
+    let mut altered = altered?;
     check_validator(&definition, &altered)?;
     check_regions(&definition, &altered)?;
     kind::check_deletes(&definition, &altered, output)?;
@@ -366,6 +370,7 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "kind": Some(&response.kind).filter(|kind| !kind.is_empty()),
         "linearizable": definition.linearizable(), "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
+        "n_follows_cluster": response.n_follows_cluster,
         "plan": plan.as_ref().map(plan_json),
         "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
     });

@@ -47,7 +47,8 @@ pub(crate) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
         let MovesResponse { epoch, asked, leaving, keyspaces, rebuilds, .. } = client.admin(Retry::Read, ask).await?;
         let rebuilt = rebuilds.iter().map(|rebuild| rebuild.node).collect();
-        wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces, rebuilt, region: None }, output).await?;
+        let until = AwaitedChanges { epoch, asked, leaving, keyspaces, rebuilt, ..AwaitedChanges::default() };
+        wait(client, &until, output).await?;
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all moves have ended".to_owned());
     }
     let mut before = snapshot(client).await?;
@@ -259,6 +260,8 @@ pub(crate) struct AwaitedChanges {
     pub(super) leaving: Vec<u64>,
     /// Keyspaces that must have their new number of copies.
     pub(super) keyspaces: Vec<String>,
+    /// Whether all keyspaces must have it, because N can follow a change of the members.
+    pub(super) all_keyspaces: bool,
     /// Nodes whose rebuild must have ended.
     pub(super) rebuilt: Vec<u64>,
     /// A region that must be gone. Its removal takes several changes.
@@ -333,7 +336,7 @@ impl AwaitedChanges {
     /// Whether the changes have completed. Also checks the epoch, because a lagging node may not have seen them yet.
     fn is_fulfilled(&self, now: &MovesResponse) -> bool {
         let left = !now.leaving.iter().any(|node| self.leaving.contains(node));
-        let made = !now.keyspaces.iter().any(|name| self.keyspaces.contains(name));
+        let made = !now.keyspaces.iter().any(|name| self.all_keyspaces || self.keyspaces.contains(name));
         let is_whole = !now.rebuilds.iter().any(|rebuild| self.rebuilt.contains(&rebuild.node));
         now.epoch >= self.epoch && now.settled >= self.asked && now.change.is_none() && left && made && is_whole
     }
@@ -413,6 +416,7 @@ mod tests {
         (now.epoch, now.keyspaces) = (7, vec!["carts".to_owned()]);
         let made = |epoch, name: &str| AwaitedChanges { epoch, keyspaces: vec![name.to_owned()], ..asked(1) };
         assert!(!made(7, "carts").is_fulfilled(&now) && made(7, "other").is_fulfilled(&now));
+        assert!(!AwaitedChanges { all_keyspaces: true, ..asked(1) }.is_fulfilled(&now), "N follows the ring");
         assert!(!made(8, "other").is_fulfilled(&now), "this node has not reached the epoch");
     }
 }

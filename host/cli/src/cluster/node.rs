@@ -103,7 +103,8 @@ pub(crate) struct PlanArgs {
     /// Wait until all partitions have moved; without it, they move in the background
     #[arg(long, conflicts_with = "plan")]
     pub(super) wait: bool,
-    /// Epoch that --plan printed: the change is refused if the configuration has changed since
+    /// Epoch that --plan printed: the change is refused if the configuration has changed since. It also confirms
+    /// a loss of data that the plan has shown
     #[arg(long, value_name = "EPOCH", conflicts_with = "plan")]
     pub(super) planned_in: Option<u64>,
 }
@@ -194,7 +195,8 @@ pub(super) async fn wait_for_plan(
         let keyspaces: Vec<&str> = plan.lost.iter().map(|lost| lost.keyspace.as_str()).collect();
         output.remark(&format!("Waiting for the moves. These keyspaces have lost data: {}", keyspaces.join(", ")));
     }
-    moves::wait_for_submitted(client, &AwaitedChanges { asked: plan.asked.unwrap_or(0), ..until }, output).await
+    let until = AwaitedChanges { asked: plan.asked.unwrap_or(0), all_keyspaces: true, ..until };
+    moves::wait_for_submitted(client, &until, output).await
 }
 
 fn lost_text(LostData { keyspace, partitions, partitions_total }: &LostData) -> String {

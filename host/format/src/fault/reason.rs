@@ -158,6 +158,9 @@ reasons! {
     /// A delete in a causal keyspace needs the context of a read.
     ContextNeeded = "CONTEXT_NEEDED", FailedPrecondition, PRECONDITION_REQUIRED, No,
         "Read the key, and send the delete with the context of that answer.", from(OpError::ContextNeeded);
+    /// The keyspace leaves deletes to its resolver, which has kept the value.
+    DeleteOverruled = "DELETE_OVERRULED", FailedPrecondition, CONFLICT, No,
+        "Run `mks keyspace alter NAME --deletes erase`, and delete the key again.";
     /// The key has the most siblings that a key may have.
     TooManySiblings = "TOO_MANY_SIBLINGS", ResourceExhausted, CONFLICT, No,
         "Read the key, and write with the context of that answer.", from(OpError::TooManySiblings { .. });
@@ -232,6 +235,9 @@ reasons! {
     /// The other version of the data type can't read stored values of the keyspace. Nothing was changed.
     UnreadableValues = "UNREADABLE_VALUES", FailedPrecondition, CONFLICT, No,
         "Let the new version read the values of the old one, or create a new keyspace for it.";
+    /// The owners have not finished the repair that comes before a change of resolver. The resolver stays.
+    Unrepaired = "UNREPAIRED", FailedPrecondition, CONFLICT, No,
+        "Remove the cause that the message names, and repeat the change.";
     /// The plugin of the keyspace failed too often and is stopped. This attempt wrote nothing.
     Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",

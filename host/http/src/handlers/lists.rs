@@ -76,9 +76,6 @@ pub(crate) async fn delete_range(
         request.options = Some(write_options(&mut params, &headers)?);
         let page = delete_page(&handle, &caller, request, None).await?;
         let mut body = json!({ "count": page.count, "next": token_text(&page.next) });
-        if page.overruled > 0 {
-            body["overruled"] = page.overruled.into();
-        }
         if let Some(error) = page.error {
             body["error"] = json!({ "reason": error.reason, "message": error.message });
         }

@@ -20,6 +20,7 @@ impl State {
         self.advance_regions();
         self.trim_rebuilds();
         self.advance_generation();
+        self.follow_members();
         self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
@@ -106,6 +107,10 @@ impl State {
             Entry::Backup { change } => self.change_backups(change),
             Entry::CreateValidated { keyspace, validator } => self.create_validated(keyspace, *validator),
             Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
+            Entry::CreateWithRule { keyspace, validator, rule } => self.create_with_rule(keyspace, *validator, *rule),
+            Entry::AlterWithRule { keyspace, seen, validator, rule } => {
+                self.with_rule(keyspace, *rule, |state| state.alter_validated(keyspace, *seen, *validator))
+            }
             Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
             Entry::Rebuild { change } => self.change_rebuilds(change),
             Entry::AcceptLoss { keyspace, seen } => self.accept_loss(keyspace, *seen),

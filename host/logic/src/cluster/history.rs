@@ -79,11 +79,14 @@ impl Entry {
             Self::Found { partition_bits, .. } => format!("the cluster was created with 2^{partition_bits} partitions"),
             Self::Open { node, .. } if before < after => format!("{node} joined the cluster"),
             Self::Form { .. } => "the first ring was made".to_string(),
-            Self::CreateKeyspace { keyspace } | Self::CreateValidated { keyspace, .. } => {
+            Self::CreateKeyspace { keyspace }
+            | Self::CreateValidated { keyspace, .. }
+            | Self::CreateWithRule { keyspace, .. } => {
                 format!("keyspace {:?} was created", keyspace.name)
             }
             Self::AlterKeyspace { keyspace }
             | Self::AlterPlanned { keyspace, .. }
+            | Self::AlterWithRule { keyspace, .. }
             | Self::AlterValidated { keyspace, .. } => format!("keyspace {:?} was altered", keyspace.name),
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
             Self::Access { change, .. } => change.to_string(),

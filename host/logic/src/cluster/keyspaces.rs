@@ -7,10 +7,11 @@ pub(super) mod held_names;
 
 use super::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use super::{
-    Applied, DEFAULT_KEYSPACE, DOCUMENTS_LEVEL, DROP_LEVEL, ERASE_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode,
-    LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
+    Applied, COPIES_RULES_LEVEL, CopiesRule, DEFAULT_KEYSPACE, DOCUMENTS_LEVEL, DROP_LEVEL, ERASE_LEVEL, KEYSPACES_MAX,
+    Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
 use crate::model::id::{Epoch, KeyspaceId};
+use crate::port::ResolverHash;
 use alloc::format;
 use alloc::string::ToString;
 
@@ -90,6 +91,34 @@ impl State {
         Ok(id)
     }
 
+    pub(super) fn create_with_rule(
+        &mut self,
+        keyspace: &Keyspace,
+        validator: Option<ResolverHash>,
+        rule: CopiesRule,
+    ) -> Result<Applied, Refusal> {
+        self.with_rule(keyspace, rule, |state| match validator {
+            Some(validator) => state.create_validated(keyspace, validator),
+            None => state.create_keyspace(keyspace).map(Applied::Keyspace),
+        })
+    }
+
+    /// Creates or alters `keyspace` by `change`, and records who decides its N.
+    pub(super) fn with_rule(
+        &mut self,
+        keyspace: &Keyspace,
+        rule: CopiesRule,
+        change: impl FnOnce(&mut Self) -> Result<Applied, Refusal>,
+    ) -> Result<Applied, Refusal> {
+        if self.level < COPIES_RULES_LEVEL {
+            return Err(Refusal::Order("some members run an earlier release, in which N never follows them".into()));
+        }
+        rule.check(keyspace)?;
+        let applied = change(self)?;
+        self.copies_rules.extend(self.keyspace(&keyspace.name).map(|(id, _)| (id, rule)));
+        Ok(applied)
+    }
+
     pub(super) fn alter_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
         self.require_formed()?;
         self.check_fits_regions(keyspace)?;
@@ -98,7 +127,8 @@ impl State {
         let Some((id, known)) = self.keyspace(&keyspace.name) else {
             return Err(Refusal::KeyspaceUnknown(keyspace.name.clone()));
         };
-        if self.copies_wanted(id).is_some_and(|wanted| wanted.n != keyspace.n) {
+        let changes_n = self.copies_wanted(id).is_some_and(|wanted| wanted.n != keyspace.n);
+        if changes_n {
             self.check_copies(keyspace)?;
         }
         self.check_kind(keyspace)?;
@@ -136,15 +166,15 @@ impl State {
         if self.copies_wanted(id) != Some(wanted) || keyspace == self.keyspaces[&id] {
             self.generation.copies.remove(&id);
         }
+        if changes_n {
+            self.copies_rules.entry(id).and_modify(|rule| *rule = CopiesRule::Chosen);
+        }
         if earlier_plugin != keyspace.resolver_hash {
             self.keep_for_rollback(id, earlier_plugin, false);
         }
         self.keyspaces.insert(id, keyspace);
-        self.request_copies(id, wanted);
-        // If the new N exceeds the ring's number of owners per partition, request a ring with more owners first.
-        self.requested_changes += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
+        self.queue_copies(id, wanted);
         self.fit_shadow(id);
-        self.advance_epoch();
         if begins_to_erase {
             self.erasing_began = self.epoch;
         }
@@ -171,6 +201,7 @@ impl State {
         self.shadows.remove(&id);
         self.validators.remove(&id);
         self.wanted.remove(&id);
+        self.copies_rules.remove(&id);
         self.forget_losses(id);
         self.backups.restores.remove(&id);
         self.backup_details.opened_early.remove(&id);

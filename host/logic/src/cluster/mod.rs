@@ -45,15 +45,17 @@ pub use keyspaces::held_names::HeldName;
 pub use kind::{Feature, KeyspaceKind, PurgeRule, Support, WhileFailing};
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
-    BACKUP_FORMAT_3_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, CATCH_UP_LEVEL, CUT_OFF_LEVEL, DOCUMENTS_LEVEL,
-    DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL, KEPT_EXPIRY_LEVEL,
-    LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, LOSSES_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL,
-    OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL,
-    PUT_RECEIPTS_LEVEL, QUERIES_LEVEL, REBUILD_LEVEL, RECEIPTS_LEVEL, RECOVERY_LEVEL, REGIONS_LEVEL,
-    RESTORED_DOTS_LEVEL, REVERT_LEVEL, SECTIONS_LEVEL, TOKEN_EVICTION_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
+    BACKUP_FORMAT_3_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, CATCH_UP_LEVEL, COPIES_RULES_LEVEL, CUT_OFF_LEVEL,
+    DOCUMENTS_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
+    KEPT_EXPIRY_LEVEL, LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, LOSSES_LEVEL, MEANING_LEVEL,
+    MEMORY_FULL_LEVEL, OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PEER_REPAIR_LEVEL,
+    PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL, PUT_RECEIPTS_LEVEL, QUERIES_LEVEL, REBUILD_LEVEL,
+    RECEIPTS_LEVEL, RECOVERY_LEVEL, REGIONS_LEVEL, RESTORED_DOTS_LEVEL, REVERT_LEVEL, SECTIONS_LEVEL,
+    TOKEN_EVICTION_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
+pub use membership::following::{CopiesRule, N_DEFAULT};
 pub use membership::generation::Generation;
 pub use membership::guards::rebuilds::{Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
 pub use membership::guards::status::{Duty, NodeStatus};
@@ -171,6 +173,9 @@ pub struct State {
     pub generation: Generation,
     /// Empty below the feature level [`BACKUP_MAKERS_LEVEL`].
     pub backup_makers: BackupMakers,
+    /// Who decides the N of each keyspace. One from below the feature level [`COPIES_RULES_LEVEL`] has no entry, and
+    /// keeps its N.
+    pub copies_rules: BTreeMap<KeyspaceId, CopiesRule>,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -423,6 +428,11 @@ pub enum Entry {
     Recover { recovery: Recovery },
     /// Gives a copy of the cluster `original` the id `cluster`, and ends its schedules. Requires [`RECOVERY_LEVEL`].
     NewIdentity { original: u128, cluster: u128 },
+    /// Creates a keyspace with its validator, and records who decides its N. Requires [`COPIES_RULES_LEVEL`].
+    CreateWithRule { keyspace: Keyspace, validator: Option<ResolverHash>, rule: CopiesRule },
+    /// Alters a keyspace like [`Entry::AlterValidated`], and records who decides its N. Requires
+    /// [`COPIES_RULES_LEVEL`].
+    AlterWithRule { keyspace: Keyspace, seen: Epoch, validator: Option<ResolverHash>, rule: CopiesRule },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -206,10 +206,22 @@ impl Keyspace {
         matches!(self.role, Role::DocumentType)
     }
 
+    /// The name of the resolver or data type, without its version.
+    #[must_use]
+    pub fn plugin_name(&self) -> &str {
+        self.resolver.split('@').next().unwrap_or_default()
+    }
+
+    /// Whether the resolver is the built-in `lww`, also where deletes erase.
+    #[must_use]
+    pub fn has_latest_write_resolver(&self) -> bool {
+        self.resolver == LAST_WRITE_WINS
+    }
+
     /// Whether both keyspaces use the same CRDT plugin, ignoring its version. Also true if neither uses a CRDT.
     #[must_use]
     pub fn is_of_same_type(&self, other: &Self) -> bool {
-        self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
+        self.typed() == other.typed() && (!self.typed() || self.plugin_name() == other.plugin_name())
     }
 
     /// Checks that the definition is consistent, and fits a ring with `width` owners per partition.
@@ -320,11 +332,6 @@ impl Addresses {
         let taken = other.all().map(|(_, address)| address);
         self.all().into_iter().map(|(_, address)| address).find(|address| taken.contains(address))
     }
-}
-
-/// The name of a keyspace's resolver or data type, without its version.
-fn plain_name(keyspace: &Keyspace) -> &str {
-    keyspace.resolver.split('@').next().unwrap_or_default()
 }
 
 pub(super) fn check_zone(node: NodeId, zone: &str) -> Result<(), Refusal> {

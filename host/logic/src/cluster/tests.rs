@@ -8,6 +8,7 @@ mod access;
 mod backups;
 mod change;
 mod copies;
+mod following;
 mod keyspaces;
 mod level;
 mod plugins;
@@ -28,11 +29,11 @@ fn found() -> Entry {
     }
 }
 
-/// The stored bytes of a state, without the fields that level 8 has added at its end.
+/// The stored bytes of a state, without the fields that later levels have added at its end.
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
     let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
-    let later =
-        postcard::to_allocvec(&(erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers)).unwrap();
+    let of_level_8 = (erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers);
+    let later = postcard::to_allocvec(&(of_level_8, &state.copies_rules)).unwrap();
     postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 
@@ -413,6 +414,7 @@ fn check_invariants(state: &State) {
     assert!(state.members.values().all(|m| m.incarnation.0 > 0 && m.directory != 0 && m.boot_id != 0));
     assert!(state.members.iter().all(|(id, m)| !state.superseded.get(id).is_some_and(|s| s.contains(&m.boot_id))));
     assert!(state.keyspaces.keys().all(|id| id.0 < state.keyspace_next));
+    assert!(state.copies_rules.keys().all(|id| state.keyspaces.contains_key(id)));
     for (name, held) in &state.held_names {
         assert!(state.keyspace(name).is_none() && !held.waits.is_empty());
         assert!(held.waits.iter().all(|node| state.has_living(*node)));
@@ -448,9 +450,9 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // The test applies random epoch log entries. But if the cluster can create its first ring or begin a ring
+            // The test applies random epoch log entries. But if the cluster can create its first ring or begin a
             // change, apply the entry that does so instead.
-            let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
+            let entry = &state.due().unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");
             prop_assert!(state.epoch >= before.epoch, "the epoch went back");

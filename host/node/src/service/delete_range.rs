@@ -82,15 +82,17 @@ fn tally(
     to_fault: impl Fn(OpError) -> Fault,
 ) -> Result<DeleteRangeResponse, Fault> {
     let Answer::Batch { replies } = reply.map_err(&to_fault)? else { return Err(Fault::wrong_answer()) };
-    let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;
-    let is_overruled = |reply: &&Reply| matches!(reply, Ok(Answer::Written { is_overruled: true, .. }));
-    let overruled = replies.iter().filter(is_overruled).count() as u64;
-    match replies.into_iter().find_map(Result::err).map(to_fault) {
-        None => Ok(DeleteRangeResponse { count, overruled, next: next_page, error: None, session }),
-        Some(fault) if count == 0 => Err(fault),
-        Some(fault) => {
-            Ok(DeleteRangeResponse { count, overruled, next: this_page, error: Some(fault.into()), session })
-        }
+    let failure = |reply: Reply| match reply {
+        Ok(Answer::Written { is_overruled: true, .. }) => Some(convert::overruled()),
+        reply => reply.err().map(&to_fault),
+    };
+    let keys = replies.len();
+    let failures = Vec::from_iter(replies.into_iter().filter_map(failure));
+    let page = DeleteRangeResponse { count: (keys - failures.len()) as u64, session, ..Default::default() };
+    match failures.into_iter().next() {
+        None => Ok(DeleteRangeResponse { next: next_page, ..page }),
+        Some(fault) if page.count == 0 => Err(fault),
+        Some(fault) => Ok(DeleteRangeResponse { next: this_page, error: Some(fault.into()), ..page }),
     }
 }
 

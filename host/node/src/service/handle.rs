@@ -12,6 +12,7 @@ use crate::service::usage::{Sampler, SamplingInput};
 use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use mks_epoch_log::{EpochLog, ProposeError};
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::{TokenSigner, Tokens};
@@ -24,7 +25,7 @@ use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
 use mks_os::lifecycle::Lifecycle;
-use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
 use mks_registry::Plugins;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +35,10 @@ use tokio::sync::{mpsc, oneshot};
 /// How long the answer to a committed change waits for the event loop. Only a stopping node takes this long.
 const EVENT_LOOP_WAIT: Duration = Duration::from_secs(5);
 
-/// Fetches the status reports of other nodes, for a diagnosis of the cluster and for its history.
+/// The progress of a repair. Its last message has no comparisons `left`.
+pub type RepairStream = BoxStream<'static, Result<RepairProgress, tonic::Status>>;
+
+/// Calls other nodes for an operator: for a diagnosis of the cluster, for its history, and for a repair.
 pub trait Reports: Send + Sync {
     /// Fetches the status report of the node whose peer port is at `address`. On failure, returns a human-readable
     /// reason.
@@ -49,6 +53,10 @@ pub trait Reports: Send + Sync {
         address: &'a str,
         plugin: ResolverHash,
     ) -> BoxFuture<'a, Result<PluginLogReport, String>>;
+
+    /// Lets the node at `address` deliver its hints and repair its partitions. On failure, returns a human-readable
+    /// reason.
+    fn repair<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<RepairStream, String>>;
 }
 
 /// Settings that describe how this node is installed. Warnings use them to suggest commands to the operator.

@@ -8,6 +8,7 @@ pub mod usage;
 pub mod tombstones;
 pub mod history;
 pub mod handle;
+pub mod repair;
 pub mod status;
 pub mod stream;
 pub mod convert;

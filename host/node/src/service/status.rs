@@ -20,7 +20,7 @@ pub use backups::{backups, restore_status};
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
 pub use load::{history, keep_history, traffic};
-pub use losses::copies::lowered_copies;
+pub use losses::copies::{few_copies, lowered_copies};
 pub use memory::log_engine_memory;
 pub use nodes::advice_if_lost;
 pub use plugins::disputed;
@@ -56,6 +56,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(disk::rebuilds::warning(handle));
     warnings.extend(losses::warnings(&state));
     warnings.extend(lowered_copies(&state));
+    warnings.extend(few_copies(&state));
     warnings.extend(memory::warnings(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(waits::gc::stalled_gc_warning(handle, &state));

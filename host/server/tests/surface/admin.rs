@@ -59,18 +59,14 @@ async fn a_node_knows_a_keyspace_as_soon_as_it_has_created_it() {
 async fn an_altered_keyspace_keeps_omitted_settings() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
-    let change = KeyspaceDefinition {
-        r: Some(3),
-        durability: Durability::Sync.into(),
-        resolver: Some("first-write-wins".into()),
-        ..named("default")
-    };
+    let change =
+        KeyspaceDefinition { r: Some(3), durability: Durability::Sync.into(), ttl_ms: Some(9), ..named("default") };
     let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), ..Default::default() };
     let altered = admin.alter_keyspace(alter(change)).await.unwrap().into_inner();
     let keyspace = altered.keyspace.unwrap();
     assert_eq!((keyspace.n, keyspace.r, keyspace.w), (Some(3), Some(2), Some(2)), "R waits for the change");
     assert_eq!((altered.next.unwrap().r, keyspace.durability()), (3, Durability::Sync));
-    assert_eq!((altered.id, altered.resolver_hash), (1, "02".repeat(32)));
+    assert_eq!((altered.id, keyspace.ttl_ms, keyspace.resolver()), (1, Some(9), "lww"));
 
     let too_many = KeyspaceDefinition { n: Some(4), ..named("default") };
     let status = admin.alter_keyspace(alter(too_many)).await.unwrap_err();

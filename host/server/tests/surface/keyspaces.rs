@@ -5,7 +5,7 @@ use super::fake::{FakeNode, until};
 use super::http::{Page, ask, ask_with};
 use super::stubs::OtherNodes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use mks::service::handle::Reports;
+use mks::service::handle::{RepairStream, Reports};
 use mks_logic::cluster::LEVEL;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
@@ -46,6 +46,10 @@ impl Reports for LaggingMember {
     fn report<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<NodeReport, String>> {
         let epoch = if self.0.fetch_add(1, Ordering::Relaxed) == 0 { 0 } else { u64::MAX };
         ready(Ok(NodeReport { epoch: Some(epoch), ..NodeReport::default() })).boxed()
+    }
+
+    fn repair<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<RepairStream, String>> {
+        OtherNodes.repair(address)
     }
 
     fn load<'a>(&'a self, address: &'a str, request: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {

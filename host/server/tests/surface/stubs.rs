@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use mks::service::handle::Reports;
+use mks::service::handle::{RepairStream, Reports};
 use mks_format::warning::Code;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{
     self, Batch, DiskSpace, Durability, ResolverHash, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table,
     Visit,
 };
-use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 
@@ -26,6 +26,11 @@ impl Reports for OtherNodes {
 
     fn plugin_log<'a>(&'a self, _: &'a str, _: ResolverHash) -> BoxFuture<'a, Result<PluginLogReport, String>> {
         ready(Err("connection refused".into())).boxed()
+    }
+
+    fn repair<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<RepairStream, String>> {
+        let done: RepairStream = Box::pin(futures_util::stream::iter([Ok(RepairProgress::default())]));
+        ready(Ok(done)).boxed()
     }
 
     fn load<'a>(&'a self, _: &'a str, _: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {

@@ -21,7 +21,7 @@ fn command(cluster: &Cluster, words: &str) {
 /// Starts node 1 in `eu`, node 2 in `us`, and a witness. The keyspace `default` is in both regions.
 fn two_regions() -> Cluster {
     let mut cluster = Cluster::of(1);
-    command(&cluster, "region add eu --wait");
+    command(&cluster, "region add eu --copies 1 --wait");
     for id in [2, 3] {
         cluster.add(id, &NodeSetup::joiner(&[1])).start();
     }

@@ -38,7 +38,7 @@ get plain
 
 /// Makes the only node of a cluster the region `eu`, and adds `us` and a witness, which run `binary`.
 pub(super) async fn add_regions(cluster: &mut Cluster, binary: Option<&Path>) {
-    done(cluster, EU, "region add eu --wait");
+    done(cluster, EU, "region add eu --copies 1 --wait");
     for id in [US, WITNESS] {
         let node = cluster.add(id, &NodeSetup::joiner(&[EU]).with_adapter("fjall").with(SMALL));
         node.set_binary(binary);

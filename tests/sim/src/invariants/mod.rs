@@ -135,6 +135,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::convergence::Convergence>::default(),
         Box::<consistency::data_types::DataTypes>::default(),
         Box::<durability::dots::Dots>::default(),
+        Box::<cluster::copies::FollowingCopies>::default(),
         Box::<cluster::drops::Drops>::default(),
         Box::<cluster::epochs::Epochs>::default(),
         Box::<consistency::erasure::Erasure>::default(),

@@ -3,9 +3,10 @@
 use super::faults::{DAY_US, RegionCut};
 use super::{World, linearizable};
 use crate::invariants::durability::regions;
+use crate::mutation::Mutation;
 use crate::plan::{MS, PARTITION_BITS, Script};
 use bytes::Bytes;
-use mks_logic::cluster::{ChangeRequest, Entry};
+use mks_logic::cluster::{ChangeRequest, CopiesRule, Entry};
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
@@ -17,6 +18,7 @@ impl World {
         match script {
             Script::MoveBackAndForth => move_back_and_forth(self),
             Script::MoveAway => move_away(self),
+            Script::ShrinkAndGrow => shrink_and_grow(self),
             Script::SetOneClockAhead => set_one_clock_ahead(self),
             Script::CorruptUnreadRecord => corrupt_unread_record(self),
             Script::ReturnToOldDisk => return_to_old_disk(self),
@@ -46,6 +48,46 @@ fn move_back_and_forth(world: &mut World) {
 fn move_away(world: &mut World) {
     world.advance(300 * MS);
     set_weight(world, 10);
+}
+
+/// Gives all keyspaces this rule for their N. An entry is refused if its epoch has passed, so each is repeated.
+fn set_copies_rule(world: &mut World, rule: CopiesRule) {
+    for _ in 0..50 {
+        let state = &world.sim.log.state;
+        let Some((_, keyspace)) = state.keyspaces.iter().find(|(id, _)| state.copies_rules.get(id) != Some(&rule)) else {
+            return;
+        };
+        world.propose(Entry::AlterWithRule { keyspace: keyspace.clone(), seen: state.epoch, validator: None, rule });
+        world.advance(world.sim.plan.lag_us);
+    }
+}
+
+/// Shrinks three nodes to two or one, and grows them again. A node restarts during each step, and the next step begins
+/// whether or not the data has moved.
+fn shrink_and_grow(world: &mut World) {
+    set_copies_rule(world, CopiesRule::DEFAULT);
+    let request = |world: &mut World, request| {
+        world.propose(Entry::Change { request, seen: None });
+        let (before_us, after_us) = (world.rng.between(MS, 100 * MS), world.rng.between(MS, 700 * MS));
+        world.advance(before_us);
+        let node = world.sim.any_upgraded(&mut world.rng);
+        node.into_iter().for_each(|node| world.crash(node, false, 30 * MS));
+        world.advance(after_us);
+    };
+    world.advance(100 * MS);
+    for node in world.rng.between(2, 4)..=3 {
+        request(world, ChangeRequest::Leave { node: NodeId(node), dead: false });
+    }
+    if world.sim.plan.mutation == Some(Mutation::CopiesStay) {
+        world.advance(2_000 * MS);
+        set_copies_rule(world, CopiesRule::Chosen);
+    }
+    for node in [4, 5].map(NodeId) {
+        world.machine(node).gone = false;
+        world.start(node);
+        world.advance(200 * MS);
+        request(world, ChangeRequest::Accept { node });
+    }
 }
 
 /// Sets the clock of one node an hour ahead for a while.

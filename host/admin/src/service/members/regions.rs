@@ -82,7 +82,9 @@ impl AdminService {
         };
         dead.map_or(Ok(()), |region| self.check_is_dead(&state, region))?;
         let (planned, asked) = (Arc::clone(&state), change.clone());
-        let RegionDryRun { plan, then, entering } = self.compute_plan(move || planned.plan_region(&asked)).await?;
+        let RegionDryRun { mut plan, then, entering } = self.compute_plan(move || planned.plan_region(&asked)).await?;
+        // The response has a field for those that fall.
+        plan.changes_of_n.retain(|(_, before, after)| after > before);
         let notes = self.region_note(&then, change).into_iter().collect();
         let mut plan = self.plan_response(&state, &plan, notes);
         plan.outages = self.outages(&state, vec![Entry::Region { change: change.clone(), seen: None }]).await?;
@@ -161,9 +163,8 @@ fn entering_note(state: &State, id: KeyspaceId, region: RegionId) -> Option<Stri
 }
 
 fn lowered_keyspaces(now: &State, then: &State) -> Vec<LoweredKeyspace> {
-    let lowered = now.keyspaces.iter().filter_map(|(id, keyspace)| {
-        let (n_before, n_after) = (now.copies_wanted(*id)?.n.into(), then.copies_wanted(*id)?.n.into());
-        (n_after < n_before).then(|| LoweredKeyspace { name: keyspace.name.clone(), n_before, n_after })
+    let lowered = now.changes_of_n(then).filter(|(_, before, after)| after < before).map(|(id, before, after)| {
+        LoweredKeyspace { name: now.keyspaces[&id].name.clone(), n_before: before.into(), n_after: after.into() }
     });
     lowered.collect()
 }

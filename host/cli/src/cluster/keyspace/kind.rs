@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 pub(super) enum DeletesArg {
     /// The store: a delete removes the value, a later put starts afresh, and TTLs work. This can't be taken back
     Erase,
-    /// The resolver: it sees a delete as a version, and may overrule it
+    /// The resolver: it sees a delete as a version, and may overrule it. Such a delete fails
     Resolve,
 }
 

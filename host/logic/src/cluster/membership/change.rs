@@ -188,7 +188,7 @@ impl State {
 
     /// Returns the number of owners per partition in the next ring, at most the number of members that are up.
     ///
-    /// It grows only if an operator requests a larger N. Growing it for new members would move data even in keyspaces
+    /// It grows only if a keyspace gets a larger N. Growing it for each new member would move data even in keyspaces
     /// with a small N. With regions, the ring has the places of each.
     pub(super) fn next_width(&self) -> u8 {
         if self.regions.exist() {
@@ -232,7 +232,7 @@ impl State {
     /// Slow for large clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<Entry> {
-        if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {
+        if self.ring.is_none() || !self.is_ring_due() {
             return None;
         }
         Some(Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
@@ -260,7 +260,7 @@ impl State {
                 change.id
             )));
         }
-        if requested_changes != self.requested_changes || !self.has_pending_requests() {
+        if requested_changes != self.requested_changes || !self.is_ring_due() {
             return Err(Refusal::Order(format!(
                 "this ring was made for membership request {requested_changes}, and the latest one is {}",
                 self.requested_changes
@@ -364,7 +364,9 @@ impl State {
         self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
     }
 
-    pub(super) fn owns_anything(&self, node: NodeId) -> bool {
+    /// Whether `node` owns a partition in the current or the next ring.
+    #[must_use]
+    pub fn owns_anything(&self, node: NodeId) -> bool {
         let next = self.change.as_ref().map(|change| &change.next);
         self.ring.iter().chain(next).any(|ring| ring.owned_by(node, RING_WIDTH_MAX) > 0)
     }

@@ -9,7 +9,7 @@
 use super::change::Change;
 use super::tables::Tables;
 use crate::cluster::ring::{REGION_WIDTH_MAX, Ring};
-use crate::cluster::{Copies, Entry, Keyspace, REVERT_LEVEL, Refusal, State};
+use crate::cluster::{COPIES_RULES_LEVEL, Copies, Entry, Keyspace, REVERT_LEVEL, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -62,10 +62,14 @@ impl State {
         self.all_copies_max().map(|(_, copies)| copies).max().unwrap_or(0)
     }
 
+    /// Like [`Self::copies_max`], but a requested change counts too.
+    pub(super) fn copies_max_wanted(&self, id: KeyspaceId) -> u8 {
+        self.copies_max(id).max(self.copies_wanted(id).map_or(0, |wanted| wanted.n))
+    }
+
     /// The keyspace with the largest N, and that N. Running and requested changes count.
     pub(super) fn widest_wanted(&self) -> Option<(&Keyspace, u8)> {
-        let most = |id: &KeyspaceId| self.copies_max(*id).max(self.copies_wanted(*id).map_or(0, |wanted| wanted.n));
-        self.keyspaces.iter().map(|(id, keyspace)| (keyspace, most(id))).max_by_key(|(_, n)| *n)
+        self.keyspaces.iter().map(|(id, keyspace)| (keyspace, self.copies_max_wanted(*id))).max_by_key(|(_, n)| *n)
     }
 
     /// The keyspaces with a running or requested change of N, R or W, each with its target settings.
@@ -78,7 +82,15 @@ impl State {
     /// Whether a change of the ring or of replication settings is ready to begin. [`Self::due`] returns its log entry.
     #[must_use]
     pub fn has_due(&self) -> bool {
-        self.change.is_none() && self.has_pending_requests() || !self.due_copies().is_empty()
+        self.is_ring_due() || !self.due_copies().is_empty()
+    }
+
+    /// Whether a new ring was requested, and can begin. One with fewer places than some N waits until that has fallen.
+    pub(super) fn is_ring_due(&self) -> bool {
+        let is_too_narrow = || {
+            self.level >= COPIES_RULES_LEVEL && !self.regions.exist() && usize::from(self.widest()) > self.members_up()
+        };
+        self.change.is_none() && self.has_pending_requests() && !is_too_narrow()
     }
 
     /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. N must stay the same, and neither R nor
@@ -86,6 +98,13 @@ impl State {
     #[must_use]
     pub fn applies_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
+    }
+
+    /// Requests N, R and W in a new epoch. If N exceeds the owners of a partition, it first requests a wider ring.
+    pub(in crate::cluster) fn queue_copies(&mut self, id: KeyspaceId, wanted: Copies) {
+        self.request_copies(id, wanted);
+        self.requested_changes += u64::from(self.ring_width() < wanted.n);
+        self.advance_epoch();
     }
 
     /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues a
@@ -175,9 +194,9 @@ impl State {
     }
 
     /// The queued changes of N, R and W that can begin now, because the ring has enough owners per partition. Empty
-    /// while another change is running or a ring change is pending.
+    /// while another change is running or a new ring is due.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
-        let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
+        let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.is_ring_due()) else {
             return BTreeMap::new();
         };
         self.wanted.iter().filter(|(_, wanted)| wanted.n <= ring.width()).map(|(id, wanted)| (*id, *wanted)).collect()

@@ -1,7 +1,10 @@
 //! Forms the cluster once all expected members have joined: installs the first ring and the default keyspace.
 
+use super::following::{CopiesRule, N_DEFAULT};
 use crate::cluster::ring::Ring;
-use crate::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, KeyspaceMode, MemberState, Refusal, State};
+use crate::cluster::{
+    Applied, COPIES_RULES_LEVEL, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, KeyspaceMode, MemberState, Refusal, State,
+};
 use crate::model::id::KeyspaceId;
 use crate::port::{Durability, Role};
 use alloc::format;
@@ -40,7 +43,7 @@ impl State {
         let Some(resolver_hash) = self.default_resolver_hash else {
             return Err(Refusal::Order("the cluster was created without a default resolver".to_string()));
         };
-        let Copies { n, r, w } = Copies::majority(ring.width().min(3));
+        let Copies { n, r, w } = Copies::majority(ring.width().min(N_DEFAULT));
         let keyspace = Keyspace {
             name: DEFAULT_KEYSPACE.to_string(),
             n,
@@ -58,7 +61,9 @@ impl State {
         for member in self.members.values_mut() {
             member.state = MemberState::Up;
         }
-        self.keyspaces.insert(KeyspaceId(self.keyspace_next), keyspace);
+        let id = KeyspaceId(self.keyspace_next);
+        self.keyspaces.insert(id, keyspace);
+        self.copies_rules.extend((self.level >= COPIES_RULES_LEVEL).then_some((id, CopiesRule::DEFAULT)));
         self.keyspace_next += 1;
         self.advance_epoch();
         Ok(Applied::Done)

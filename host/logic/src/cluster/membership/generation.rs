@@ -98,9 +98,7 @@ impl State {
             let Some(wanted) = self.copies_wanted(id) else { continue };
             let next = self.fitted_copies(id, goal);
             if next.n > wanted.n || next == goal && next != wanted {
-                self.request_copies(id, next);
-                self.requested_changes += u64::from(self.ring_width() < next.n);
-                self.advance_epoch();
+                self.queue_copies(id, next);
             }
             self.generation.copies.extend((next != goal).then_some((id, goal)));
         }

@@ -3,7 +3,7 @@
 use super::change::ChangeRequest;
 use super::tables::{Replication, Tables};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
-use crate::cluster::{Copies, Keyspace, Refusal, State};
+use crate::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -29,6 +29,8 @@ pub struct Plan {
     pub moves: Vec<Move>,
     /// The keyspaces that lose data, each with the number of partitions whose last owner the request declares dead.
     pub lost: BTreeMap<KeyspaceId, u32>,
+    /// The keyspaces whose N follows a change of the members, each with its N before and after.
+    pub changes_of_n: Vec<(KeyspaceId, u8, u8)>,
 }
 
 impl Plan {
@@ -59,11 +61,19 @@ impl State {
     pub fn plan(&self, requests: &[ChangeRequest]) -> Result<Plan, Refusal> {
         let mut then = self.clone();
         for request in requests {
-            then.request_change(request, None)?;
+            then.apply(&Entry::Change { request: request.clone(), seen: None })?;
         }
-        let copies = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        let plan = self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies, RING_WIDTH_MAX);
-        Ok(Plan { lost: self.lost_partitions(&then), ..plan })
+        self.plan_to(&then, then.next_width(), RING_WIDTH_MAX)
+    }
+
+    /// The plan of requests for members or regions that lead to the state `then`, in which N is at most `n_max`.
+    pub(super) fn plan_to(&self, then: &Self, n_max: u8, quorum_width: u8) -> Result<Plan, Refusal> {
+        let (ring, changes_of_n) = (then.solve()?, Vec::from_iter(self.changes_of_n(then)));
+        let before = self.widest().max(1);
+        let after = changes_of_n.iter().map(|(.., n)| *n).fold(before, u8::max).min(n_max);
+        let [before, after] = [before, after].map(|n| Copies { n, ..Copies::majority(n.min(quorum_width)) });
+        let plan = self.plan_between(self.latest_ring()?, before, &ring, after, quorum_width);
+        Ok(Plan { lost: self.lost_partitions(then), changes_of_n, ..plan })
     }
 
     /// Whether an owner that has a partition's data is still living in the state `then`.
@@ -82,7 +92,7 @@ impl State {
     }
 
     /// Computes [`Plan::lost`] for a request that leads to the state `then`.
-    pub(super) fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
+    fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
         let count = |id: KeyspaceId| {
             let is_lost = |partition: &PartitionId| self.loses_partition(then, *partition, id);
             self.partitions().filter(is_lost).count() as u32
@@ -110,7 +120,7 @@ impl State {
     #[must_use]
     pub fn stages(&self) -> Vec<Self> {
         let mut stages = alloc::vec![self.clone()];
-        // A change of the ring comes before one of N, R and W.
+        // One change of the ring may be due, and one of N, R and W.
         for _ in 0..2 {
             let mut next = stages[stages.len() - 1].clone();
             if let Some(change) = next.change.as_mut().filter(|change| change.closing.is_none()) {
@@ -131,7 +141,7 @@ impl State {
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))
     }
 
-    pub(super) fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies, quorum_width: u8) -> Plan {
+    fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies, quorum_width: u8) -> Plan {
         let replication = Replication { now: before, then: after, quorum_width };
         let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
         let mut count = |nodes: &[NodeId], add: fn(&mut Load)| {
@@ -162,6 +172,7 @@ impl State {
             loads: loads.into_values().collect(),
             moves,
             lost: BTreeMap::new(),
+            changes_of_n: Vec::new(),
         }
     }
 }

@@ -3,8 +3,8 @@
 use super::plan::Plan;
 use super::regions::RegionChange;
 use super::tables::Replication;
-use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
-use crate::cluster::{Copies, Refusal, State};
+use crate::cluster::ring::{Move, Ring};
+use crate::cluster::{Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, RegionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -29,11 +29,10 @@ impl State {
     pub fn plan_region(&self, change: &RegionChange) -> Result<RegionDryRun, Refusal> {
         let mut then = self.clone();
         then.change_regions(change, None)?;
+        then.advance_generation();
+        then.follow_members();
         let ring = self.latest_ring()?;
-        let before = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        let after = Copies { n: before.n.min(then.regions.width()), ..before };
-        let plan = self.plan_between(ring, before, &then.solve()?, after, then.regions.copies);
-        let plan = Plan { lost: self.lost_partitions(&then), ..plan };
+        let plan = self.plan_to(&then, then.regions.width(), then.regions.copies)?;
         let mut run = RegionDryRun { plan, then, entering: Vec::new() };
         if let RegionChange::Remove { name, .. } = change
             && let Some(region) = self.regions.named(name)

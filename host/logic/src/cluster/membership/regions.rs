@@ -7,7 +7,7 @@ mod ring;
 
 use crate::cluster::names::check_name;
 use crate::cluster::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
-use crate::cluster::{Copies, Keyspace, MemberState, REGIONS_LEVEL, Refusal, State};
+use crate::cluster::{Copies, Keyspace, MemberState, N_DEFAULT, REGIONS_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, RegionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -64,7 +64,8 @@ pub enum RegionChange {
         /// For the first region, none means all members that are up.
         nodes: BTreeSet<NodeId>,
         is_witness: bool,
-        /// K. Only the first region can choose it. `None`: the largest N of all keyspaces.
+        /// K. Only the first region can choose it. `None`: the largest N of all keyspaces, and at least three
+        /// if one follows the cluster.
         copies: Option<u8>,
     },
     /// Takes all keyspaces out of a region, and lets its members leave.
@@ -198,7 +199,7 @@ impl State {
         let is_up = |node: &NodeId| self.members[node].state == MemberState::Up;
         let takes_all = nodes.is_empty() && !self.regions.exist();
         let nodes = if takes_all { self.members.keys().copied().filter(is_up).collect() } else { nodes.clone() };
-        let mut regions = Regions { copies: self.region_copies(copies)?, ..self.regions.clone() };
+        let mut regions = Regions { copies: self.region_copies(copies, nodes.len())?, ..self.regions.clone() };
         let id = match regions.named(name) {
             Some(region) if region.is_leaving => return Err(invalid(format!("region {name:?} is being removed"))),
             Some(region) if is_witness && !region.is_witness => {
@@ -230,8 +231,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns K, which an operator may have `asked` for.
-    fn region_copies(&self, asked: Option<u8>) -> Result<u8, Refusal> {
+    /// Returns K, which an operator may have `asked` for. The region that is added has this number of `nodes`.
+    fn region_copies(&self, asked: Option<u8>, nodes: usize) -> Result<u8, Refusal> {
         let known = self.regions.copies;
         if self.regions.exist() {
             return match asked.filter(|asked| *asked != known) {
@@ -240,7 +241,14 @@ impl State {
             };
         }
         let (keyspace, n) = self.widest_wanted().map_or(("", 1), |(keyspace, n)| (&keyspace.name, n));
-        match asked.unwrap_or(n) {
+        let follows = self.keyspaces.keys().any(|id| self.follows_cluster(*id));
+        if follows && asked.is_none() && n < N_DEFAULT && nodes < N_DEFAULT.into() {
+            return Err(invalid(format!(
+                "each region would keep fewer than {N_DEFAULT} copies of a key, also after it has grown. Give the \
+                 first region {N_DEFAULT} nodes, or accept that with `--copies {n}`"
+            )));
+        }
+        match asked.unwrap_or(if follows { n.max(N_DEFAULT) } else { n }) {
             copies if copies == 0 || copies > REGION_WIDTH_MAX => {
                 Err(invalid(format!("a region has 1 to {REGION_WIDTH_MAX} copies, not {copies}")))
             }

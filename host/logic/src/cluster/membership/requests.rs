@@ -4,7 +4,7 @@ use super::change::{ChangeRequest, REMOVED_MAX};
 use crate::cluster::parts::check_zone;
 use crate::cluster::ring::WEIGHT_MAX;
 use crate::cluster::{MemberState, Refusal, State};
-use crate::model::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, KeyspaceId, NodeId};
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -78,7 +78,7 @@ impl State {
         match member_state {
             MemberState::Dead => return Err(Refusal::Order(format!("{node} was already declared dead"))),
             MemberState::Leaving if !dead => return Err(Refusal::Order(format!("{node} is already leaving"))),
-            MemberState::Up | MemberState::Leaving | MemberState::Joining => self.check_may_leave(node)?,
+            MemberState::Up | MemberState::Leaving | MemberState::Joining => self.check_may_leave(node, dead)?,
         }
         if self.removed.len() >= REMOVED_MAX {
             return Err(Refusal::Invalid(format!("{REMOVED_MAX} nodes have left this cluster; no more can leave")));
@@ -87,22 +87,31 @@ impl State {
         Ok(())
     }
 
-    /// Checks that `node` may leave without a replacement.
+    /// Checks that `node` may leave without a replacement, also if it is `dead`.
     ///
     /// # Errors
     /// If fewer members than copies would stay.
-    pub fn check_may_leave(&self, node: NodeId) -> Result<(), Refusal> {
+    pub fn check_may_leave(&self, node: NodeId, dead: bool) -> Result<(), Refusal> {
         match self.members.get(&node).map(|member| member.state) {
             Some(MemberState::Up) if self.regions.exist() => self.check_region_keeps_enough(node),
-            Some(MemberState::Up) => self.check_enough(node),
+            Some(MemberState::Up) => self.check_enough(node, dead),
             _ => Ok(()),
         }
     }
 
     /// Refuses to let `node` leave if fewer members would be up than some keyspace's N.
-    fn check_enough(&self, node: NodeId) -> Result<(), Refusal> {
+    ///
+    /// An N that follows the cluster falls instead. That needs all members, or a dead one could keep the only place.
+    fn check_enough(&self, node: NodeId, dead: bool) -> Result<(), Refusal> {
         let left = self.members_up() - 1;
-        match self.widest_wanted().filter(|(_, n)| usize::from(*n) > left) {
+        let can_fall = !dead && self.dead_members().next().is_none();
+        let needed = |id: KeyspaceId| match self.follows_cluster(id) {
+            true if can_fall => 1,
+            true => self.copies_max(id),
+            false => self.copies_max_wanted(id),
+        };
+        let widest = self.keyspaces.iter().map(|(id, keyspace)| (keyspace, needed(*id))).max_by_key(|(_, n)| *n);
+        match widest.filter(|(_, n)| usize::from(*n) > left) {
             Some((keyspace, n)) => Err(Refusal::Invalid(format!(
                 "{node} can't leave: {left} members would be left to own data, and keyspace {:?} has n = {n} owners \
                  per key. Add another node first, or replace {node}",

@@ -85,7 +85,7 @@ fn a_new_region_widens_the_ring_and_moves_nothing() {
 fn a_refused_leave_advises_to_remove_the_region_only_if_that_is_allowed() {
     let mut state = two_regions(6);
     let advises_removal =
-        |state: &State| state.check_may_leave(NodeId(1)).unwrap_err().to_string().contains("remove the region");
+        |state: &State| state.check_may_leave(NodeId(1), false).unwrap_err().to_string().contains("remove the region");
     assert!(advises_removal(&state));
     apply(&mut state, &[remove("us", false)]);
     assert!(!advises_removal(&state));

@@ -8,7 +8,8 @@ use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
 use crate::runtime::event::{Event, PeerFrame};
 use crate::security::Connection;
-use crate::service::handle::Handle;
+use crate::service::handle::{Handle, RepairStream};
+use crate::service::repair;
 use crate::service::status;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,7 +22,7 @@ use mks_logic::protocol::message::Tag;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, LoadReport,
-    LoadReportRequest, NodeReport, PluginLogReport, PluginLogRequest,
+    LoadReportRequest, NodeReport, PeerRepairRequest, PluginLogReport, PluginLogRequest,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,6 +118,7 @@ impl PeerService {
 
 #[tonic::async_trait]
 impl Peer for PeerService {
+    type RepairStream = RepairStream;
     type StreamStream = BoxStream<'static, Result<Frame, Status>>;
 
     async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
@@ -170,6 +172,12 @@ impl Peer for PeerService {
     async fn plugin_log(&self, request: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {
         let hash = self.plugin_hash(&request.get_ref().hash)?;
         Ok(Response::new(self.handle.plugins.logs().report(self.handle.node, hash)))
+    }
+
+    async fn repair(&self, _: Request<PeerRepairRequest>) -> Result<Response<RepairStream>, Status> {
+        let stopping = self.stopping.clone();
+        let progress = repair::after_hints(self.handle.clone());
+        Ok(Response::new(progress.take_until(async move { stopping.wait().await }).boxed()))
     }
 
     async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {

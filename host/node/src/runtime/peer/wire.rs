@@ -2,7 +2,7 @@
 
 use super::dial::{PeerChannel, reason};
 use super::{Trust, own_port};
-use crate::service::handle::Reports;
+use crate::service::handle::{RepairStream, Reports};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_epoch_log::{Kind, Wire, WireError};
@@ -10,7 +10,7 @@ use mks_logic::port::ResolverHash;
 use mks_os::dns;
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, LoadReport, LoadReportRequest, NodeReport,
-    PluginLogReport, PluginLogRequest,
+    PeerRepairRequest, PluginLogReport, PluginLogRequest,
 };
 use mks_registry::ComponentSource;
 use parking_lot::Mutex;
@@ -153,6 +153,16 @@ impl Reports for PeerWire {
             let answer =
                 channel.call(request, |mut client, request| async move { in_time(client.plugin_log(request)).await });
             await_report(answer, "it runs an older release").await
+        })
+    }
+
+    fn repair<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<RepairStream, String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let answer = channel
+                .call(PeerRepairRequest {}, |mut client, request| async move { in_time(client.repair(request)).await });
+            let progress: RepairStream = Box::pin(answer.await.map_err(|status| reason(&status))?);
+            Ok(progress)
         })
     }
 }

@@ -41,13 +41,23 @@ pub fn written(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Wr
 
 fn written_part(handle: &Handle, reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match answer_of(handle, reply)? {
-        Answer::Written { written, revision, acks, hints, context, is_overruled: overruled } => {
+        Answer::Written { is_overruled: true, .. } => Err(overruled()),
+        Answer::Written { written, revision, acks, hints, context, .. } => {
             let context = signer.sign(part, context.as_ref());
             let (revision, acks, hints) = (revision_number(revision), acks.into(), hints.into());
-            Ok(WriteResponse { written: written.0, revision, acks, hints, context, overruled, ..Default::default() })
+            Ok(WriteResponse { written: written.0, revision, acks, hints, context, ..Default::default() })
         }
         _ => Err(Fault::wrong_answer()),
     }
+}
+
+/// The error of a delete that has lost against the key's value.
+pub(super) fn overruled() -> Fault {
+    Fault::new(
+        Reason::DeleteOverruled,
+        "the keyspace's resolver has overruled the delete, so the value stays. To let deletes always remove values, \
+         run `mks keyspace alter NAME --deletes erase`, and delete the key again",
+    )
 }
 
 /// Converts the result of a get to its gRPC response.

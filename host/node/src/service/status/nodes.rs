@@ -77,7 +77,9 @@ pub fn advice_if_lost(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> b
         Some(region) if is_silent(region) && state.regions.check_removable(region).is_ok() => {
             format!("its whole region is lost for good: mks region remove {} --force", region.name)
         }
-        _ if state.check_may_leave(node).is_ok() => format!("it is lost for good: mks node leave {} --dead", node.0),
+        _ if state.check_may_leave(node, true).is_ok() => {
+            format!("it is lost for good: mks node leave {} --dead", node.0)
+        }
         _ => format!("it is lost for good, start a new node, then: mks node replace {} --by NEW_NODE", node.0),
     }
 }

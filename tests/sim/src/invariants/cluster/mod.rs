@@ -3,6 +3,7 @@
 pub(super) mod epochs;
 pub(super) mod forks;
 pub(super) mod levels;
+pub(super) mod copies;
 pub(super) mod drops;
 pub(super) mod replaced;
 pub(super) mod rights;

@@ -1,7 +1,7 @@
-//! Warnings about the copies that a recovery has left.
+//! Warnings about keyspaces with few copies: after a recovery, or in a cluster that has grown.
 
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::{Copies, Region, State};
+use mks_logic::cluster::{COPIES_RULES_LEVEL, Copies, CopiesRule, N_DEFAULT, Region, State};
 use mks_logic::model::id::KeyspaceId;
 
 /// One warning for the keyspaces that wait for members, and one for each region that does.
@@ -34,4 +34,30 @@ fn of_keyspaces(state: &State) -> Option<Warning> {
     };
     let steps = vec![grow.to_owned(), format!("Or keep the lower number: mks keyspace alter {name} --n {n}")];
     Some(Warning { steps, ..Code::CopiesLowered.warn(text, "mks keyspace list") })
+}
+
+/// A warning for each keyspace that loses data with one node or needs all its owners, although no operator chose that.
+pub fn few_copies(state: &State) -> impl Iterator<Item = Warning> {
+    let is_known = |id: &KeyspaceId| {
+        state.copies_rules.get(id) == Some(&CopiesRule::Chosen) || state.generation.copies.contains_key(id)
+    };
+    // Below that level, no operator could confirm an N.
+    let unchosen = state.keyspaces.iter().filter(move |(id, _)| state.level >= COPIES_RULES_LEVEL && !is_known(id));
+    unchosen.filter_map(|(id, keyspace)| of_unchosen(state, &keyspace.name, state.copies_wanted(*id)?.n))
+}
+
+fn of_unchosen(state: &State, name: &str, n: u8) -> Option<Warning> {
+    let possible = state.copies_possible();
+    let risk = match n {
+        1 if possible > 1 => "has one copy of each key, so a lost node takes its keys along",
+        2 if possible > 2 => "has two copies of each key, so requests fail while one owner is down",
+        _ => return None,
+    };
+    let keep = format!("Or keep that number: mks keyspace alter {name} --n {n}");
+    let (command, steps) = match possible >= N_DEFAULT {
+        true => (format!("mks keyspace alter {name} --n {N_DEFAULT} --wait"), vec![keep]),
+        false if state.regions.exist() => (format!("mks keyspace alter {name} --n {possible} --wait"), vec![keep]),
+        false => ("mks node list".into(), vec!["Start a third node, then: mks node accept NODE --wait".into(), keep]),
+    };
+    Some(Warning { steps, ..Code::FewCopies.warn(format!("keyspace {name:?} {risk}"), command) })
 }

@@ -1,0 +1,91 @@
+//! Lets the N of a keyspace follow the size of the cluster, unless an operator has chosen it.
+//!
+//! N rises to three once three members own data. It skips two, where every request needs both owners. It falls only
+//! when an operator lets members leave, and then before the ring loses their places.
+
+use crate::cluster::{Copies, Keyspace, Refusal, State};
+use crate::model::id::KeyspaceId;
+use alloc::format;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// The N of a keyspace for which no operator has chosen one, in a cluster with enough members.
+pub const N_DEFAULT: u8 = 3;
+
+/// Who decides the N of a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CopiesRule {
+    /// An operator has chosen N, and only an operator changes it.
+    Chosen,
+    /// N follows the cluster. The keyspace has these quorums while its N is [`N_DEFAULT`].
+    Follows { r: u8, w: u8 },
+}
+
+impl CopiesRule {
+    /// The rule of a keyspace for which an operator has chosen neither N nor a quorum.
+    pub const DEFAULT: Self = Self::Follows { r: N_DEFAULT / 2 + 1, w: N_DEFAULT / 2 + 1 };
+
+    const fn goal(self) -> Option<Copies> {
+        match self {
+            Self::Chosen => None,
+            Self::Follows { r, w } => Some(Copies { n: N_DEFAULT, r, w }),
+        }
+    }
+
+    /// Refuses quorums that `keyspace` could not have with the default N.
+    pub(in crate::cluster) fn check(self, keyspace: &Keyspace) -> Result<(), Refusal> {
+        match self.goal() {
+            Some(_) if keyspace.n > N_DEFAULT => {
+                Err(Refusal::Invalid(format!("an N that follows the cluster is at most {N_DEFAULT}")))
+            }
+            Some(Copies { n, r, w }) => Keyspace { n, r, w, ..keyspace.clone() }.check(N_DEFAULT),
+            None => Ok(()),
+        }
+    }
+}
+
+impl State {
+    /// Whether the N of a keyspace follows the size of the cluster.
+    #[must_use]
+    pub fn follows_cluster(&self, id: KeyspaceId) -> bool {
+        matches!(self.copies_rules.get(&id), Some(CopiesRule::Follows { .. }))
+    }
+
+    /// How many copies of a key the members can hold: one each, or with regions those of one region.
+    #[must_use]
+    pub fn copies_possible(&self) -> u8 {
+        if self.regions.exist() { self.regions.copies } else { u8::try_from(self.members_up()).unwrap_or(u8::MAX) }
+    }
+
+    /// The N with which a keyspace begins if its definition names none.
+    #[must_use]
+    pub fn first_n(&self) -> u8 {
+        self.ring.as_ref().map_or(N_DEFAULT, |ring| N_DEFAULT.min(self.owners_max(ring)).min(self.copies_possible()))
+    }
+
+    /// Requests the N that fits the members, for each keyspace that follows them. Runs after every entry.
+    pub(in crate::cluster) fn follow_members(&mut self) {
+        let goals = Vec::from_iter(self.copies_rules.iter().filter_map(|(id, rule)| Some((*id, rule.goal()?))));
+        for (id, goal) in goals {
+            if let Some(copies) = self.copies_to_request(id, goal) {
+                self.queue_copies(id, copies);
+            }
+        }
+    }
+
+    fn copies_to_request(&self, id: KeyspaceId, goal: Copies) -> Option<Copies> {
+        let (wanted, (_, next), possible) = (self.copies_wanted(id)?, self.copies(id)?, self.copies_possible());
+        if possible >= goal.n {
+            return (wanted.n < goal.n).then_some(goal);
+        }
+        // A rise that has not begun is cancelled.
+        let lowered = if next.n <= possible { next } else { self.fitted_copies(id, goal) };
+        (wanted.n > possible && !self.regions.exist()).then_some(lowered)
+    }
+
+    /// The keyspaces whose wanted N differs in the state `then`, each with its N here and there.
+    pub fn changes_of_n<'a>(&'a self, then: &'a Self) -> impl Iterator<Item = (KeyspaceId, u8, u8)> + 'a {
+        let both = |id: &KeyspaceId| Some((*id, self.copies_wanted(*id)?.n, then.copies_wanted(*id)?.n));
+        self.keyspaces.keys().filter_map(both).filter(|(_, before, after)| before != after)
+    }
+}
