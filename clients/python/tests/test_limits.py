@@ -11,7 +11,7 @@ from limits.strategies import FixedWindowRateLimiter
 
 import mks_client.limits  # noqa: F401
 from cluster import PATIENT, eventually
-from mks_client import Hits
+from mks_client import Hits, errors
 
 COUNTERS = ("--datatype", "pn-counter", "--linearizable")
 HUNDRED = parse("100/hour")
@@ -52,6 +52,14 @@ def test_only_the_first_hit_sets_the_end_of_the_window(keyspace):
     client.apply("k", "sub 1", keep_ttl=True, if_present=True)
     assert client.apply_and_view("k", "add 5", ttl=1, keep_ttl=True) == b"7"
     assert counter.hits() == Hits(7, ends)
+
+
+def test_a_keyspace_that_is_not_linearizable_admits_nothing(cluster):
+    limiter = FixedWindowRateLimiter(storage_of(cluster, cluster.keyspace("--datatype", "pn-counter")))
+    with pytest.raises(errors.Invalid, match="--linearizable") as refused:
+        limiter.hit(HUNDRED, "ada")
+    assert not refused.value.may_have_happened
+    assert limiter.get_window_stats(HUNDRED, "ada").remaining == 100
 
 
 def test_a_wrong_configuration_is_reported(cluster):

@@ -50,7 +50,7 @@ def test_counters_and_numbers(keyspace):
     for name in ("ada", "bob", "ada"):
         visitors.add(name)
     assert visitors.value() == 2
-    client = keyspace("--datatype", "stock", "--linearizable")
+    client = keyspace("--datatype", "stock")
     client.stock("k").add(3)
     assert client.apply("k", "take 2").reply == client.view("k") == b"1"
     with pytest.raises(errors.OperationRefused):
@@ -118,7 +118,7 @@ def test_a_counter_returns_its_value_also_to_a_retry(keyspace):
     counter, request_id = keyspace("--datatype", "pn-counter", "--linearizable").counter("k"), new_request_id()
     assert (counter.add_and_get(request_id=request_id), counter.add_and_get(-3)) == (1, -2)
     assert (counter.add_and_get(request_id=request_id), counter.value()) == (1, -2)
-    assert keyspace("--datatype", "or-set").apply_and_view("k", "add red", "count") == b"1"
+    assert keyspace("--datatype", "or-set", "--linearizable").apply_and_view("k", "add red", "count") == b"1"
 
 
 def test_sets_and_maps(keyspace):

@@ -53,6 +53,8 @@ def scripted(monkeypatch):
             if isinstance(answer, list):
                 results = [{"written": {}} if word == "ok" else {"error": {"reason": word}} for word in answer]
                 return kv.BatchResponse(results=results).SerializeToString()
+            if answer == "exact":
+                return kv.ApplyResponse(revision=7, answer=b"1").SerializeToString()
             refusal = Failure(grpc.StatusCode.ABORTED, "", kv.ErrorDetail(reason=answer))
             return b"" if answer == "ok" else TRANSPORT.get(answer, refusal)
 
@@ -96,6 +98,7 @@ CALLS = {
     "keep_ttl": lambda client: client.put("k", "v", keep_ttl=True),
     "touch": lambda client: client.touch("k", 60),
     "apply_and_view": lambda client: client.apply_and_view("k", "add"),
+    "hit": lambda client: client.counter("k").hit(60),
     "create": lambda client: client.create_keyspace("plain"),
     "ensure": lambda client: client.create_keyspace("plain", if_not_exists=True),
     "ensure another": lambda client: client.create_keyspace("plain", n=2, if_not_exists=True),
@@ -138,7 +141,9 @@ CALLS = {
         ("plain", "idempotent touch", "lost ok", "ok"),
         ("linearizable", "touch", "lost NOT_FOUND", "ok"),
         ("plain", "touch", "old unlisted old", "NotUpgraded"),
-        ("counters", "apply_and_view", "lost ok", "ok"),
+        ("linearizable", "apply_and_view", "lost exact", "ok"),
+        ("counters", "apply_and_view", "lost ok", "Invalid maybe"),
+        ("counters", "hit", "ok", "Invalid maybe"),
         ("counters", "apply_and_view", "lost NOT_FOUND", "NoAnswer maybe"),
         ("plain", "create", "NO_LEADER UNCONFIRMED", "Unconfirmed maybe"),
         ("plain", "create", "EXISTS", "Exists"),

@@ -213,7 +213,7 @@ export class Client {
     return (await this.#typed(key).view(question, options))?.answer;
   }
 
-  /** Applies an operation, and asks about the value right after it. Only a linearizable keyspace answers exactly. */
+  /** Applies an operation, and asks about the value right after it. The keyspace must be linearizable. */
   async applyAndView(key: Key, operation: Data, question: Data = "", options?: OperationOptions): Promise<Buffer> {
     return (await this.#typed(key).applyAndView(operation, question, options)).answer;
   }

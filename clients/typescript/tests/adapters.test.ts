@@ -8,10 +8,12 @@ import express from "express";
 import { rateLimit } from "express-rate-limit";
 import session from "express-session";
 import { Keyv } from "keyv";
+import { Client } from "mks-client";
 import { MksRateLimitStore } from "mks-client/express-rate-limit";
 import { MksStore } from "mks-client/express-session";
 import { KeyvMks } from "mks-client/keyv";
-import { Cluster, eventually, newKeyspace, PROJECT, run, test } from "./cluster.js";
+import { Cluster, eventually, newKeyspace, PATIENT, PROJECT, run, test } from "./cluster.js";
+import { encoded, FakeNode, kv } from "./fake-node.js";
 
 declare module "express-session" {
   interface SessionData {
@@ -111,6 +113,17 @@ test("a limit admits exactly its number of a burst, and takes hits back only wit
   await Promise.all([1, 2, 3].map(() => store.decrement("ada")));
   assert.equal((await store.increment("ada")).totalHits, 1, "late refunds don't raise the limit");
   assert.equal((await client.counter("other:ada").hits()).count, 1);
+});
+
+test("a limit admits nothing in a keyspace that is not linearizable, also if its node answers", async () => {
+  using loose = await newKeyspace({ dataType: "pn-counter" });
+  using earlier = await FakeNode.start({ dataType: "pn-counter" });
+  earlier.answer("Kv/ApplyKeepingTtl", encoded(kv.ApplyResponse, { answer: Buffer.from("1") }));
+  using answered = new Client(earlier.address, PATIENT);
+  for (const client of [loose, answered]) {
+    const refusal = { name: "Invalid", message: /--linearizable/, mayHaveHappened: client === answered };
+    await assert.rejects(new MksRateLimitStore({ client }).increment("ada"), refusal);
+  }
 });
 
 test("concurrent hits get a number each, and all of them learn of a failure", async () => {

@@ -99,7 +99,7 @@ test("maximums, estimates and stocks count", async () => {
   for (const item of "aba") await estimates.hyperloglog("k").add(item);
   assert.equal(await estimates.hyperloglog("k").value(), 2);
 
-  using stocks = await newKeyspace({ dataType: "stock", linearizable: true });
+  using stocks = await newKeyspace({ dataType: "stock" });
   await stocks.stock("k").add(3);
   await stocks.stock("k").take(2);
   await assert.rejects(stocks.stock("k").take(2), errors.OperationRefused);

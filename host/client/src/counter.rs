@@ -16,8 +16,8 @@ const COLLECTIONS: [&str; 2] = ["or-set", "hyperloglog"];
 impl Client {
     /// Adds to a counter, and returns its value after that. A negative amount subtracts.
     ///
-    /// In a linearizable keyspace the value is exact, so it can serve as an id. Elsewhere two callers can get the same
-    /// value. [`Self::apply_and_view`] takes options, such as a lifetime.
+    /// The keyspace must be linearizable. The value is exact, so it can serve as an id. [`Self::apply_and_view`] takes
+    /// options, such as a lifetime.
     ///
     /// # Errors
     /// When the keyspace has no counters, or the operation is rejected or not acknowledged.

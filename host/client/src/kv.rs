@@ -221,9 +221,8 @@ impl Client {
         self.call_typed(Operation::Apply(request)).await
     }
 
-    /// Applies an operation like [`Self::apply`], and answers a question about the value right after it. In a
-    /// linearizable keyspace the response's `answer` is exact, also after a retry. Elsewhere it may lack concurrent
-    /// operations.
+    /// Applies an operation like [`Self::apply`], and answers a question about the value right after it. The
+    /// keyspace must be linearizable. The response's `answer` is exact, also after a retry.
     ///
     /// # Errors
     /// As for [`Self::apply`]. Nothing is written if the question is rejected.
@@ -249,12 +248,18 @@ impl Client {
     }
 
     async fn call_typed(&self, operation: Operation) -> Result<ApplyResponse, Error> {
+        let has_question = matches!(
+            operation,
+            Operation::ApplyAndView(_) | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { question: Some(_), .. })
+        );
         match self.call(Retry::Once, operation).await? {
-            Answer::Applied(applied) => Ok(applied),
-            // With NOT_FOUND, `may_have_happened` would deny the operation.
-            Answer::Found(GetResponse { version: None, .. }) => {
-                let message = "an earlier attempt applied the operation, but its answer is unknown: the value has \
-                               since been deleted or has expired";
+            Answer::Applied(applied) if !has_question || applied.revision != 0 => Ok(applied),
+            // Only a linearizable keyspace has revisions. Nodes up to 0.4.0 also answer in the others, from one owner's
+            // state, which may be absent. With INVALID, `may_have_happened` would deny the operation.
+            Answer::Applied(_) | Answer::Found(GetResponse { version: None, .. }) => {
+                let message = "the keyspace is not linearizable, so concurrent callers could get the same answer. The \
+                               operation was applied; use a keyspace from `mks keyspace create NAME --datatype TYPE \
+                               --linearizable`";
                 Err(refusal(Code::Aborted, "OUTCOME_UNKNOWN", message).into())
             }
             _ => Err(mismatch().into()),

@@ -73,6 +73,7 @@ codes! {
     Rebuilding = "REBUILDING", Act, Cluster;
     CopiesLowered = "COPIES_LOWERED", Act, Cluster;
     FewCopies = "FEW_COPIES", Act, Cluster;
+    NotLinearizable = "NOT_LINEARIZABLE", Act, Cluster;
     RebuildWaits = "REBUILD_WAITS", Act, Node;
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;

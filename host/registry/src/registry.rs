@@ -10,7 +10,7 @@ use super::laws::{self, Arrival, LawReport, LawReports};
 use super::logs::Logs;
 use super::shadows::Shadows;
 use mks_logic::cluster::{DOCUMENTS_LEVEL, Keyspace, Plugin as Announced, State};
-use mks_logic::port::{DataTypes, ResolverHash, Role};
+use mks_logic::port::{DataTypes, Resolve, ResolverHash, Role};
 use mks_sandbox::check::Broken;
 use mks_sandbox::check::samples::{self, SamplesError};
 use mks_sandbox::parameters::Parameters;
@@ -87,6 +87,8 @@ pub struct PluginInfo {
     pub role: Role,
     /// Whether the plugin is a data type that the law check compares by meaning.
     pub has_meaning: bool,
+    /// Whether the plugin is a data type whose keyspaces must be linearizable.
+    pub needs_order: bool,
     /// Whether the plugin imports parameters.
     pub reads_parameters: bool,
     /// The result of the law check on this node.
@@ -194,6 +196,12 @@ impl Plugins {
     /// Runs the data types that this node has loaded. The calls block, so they must not run on the event loop.
     #[must_use]
     pub fn data_types(&self) -> &dyn DataTypes {
+        self.sandbox()
+    }
+
+    /// Runs the resolvers that this node has loaded, and tells what plugins declare.
+    #[must_use]
+    pub fn resolvers(&self) -> &dyn Resolve {
         self.sandbox()
     }
 
@@ -429,6 +437,7 @@ impl Plugins {
         let shortages = self.sandbox.shortages();
         let plugin = self.sandbox.inspect(source, bytes)?;
         let has_meaning = matches!(&plugin, Plugin::DataType(data_type) if data_type.has_meaning());
+        let needs_order = matches!(&plugin, Plugin::DataType(data_type) if data_type.declares_order());
         let samples = match samples::embedded(bytes) {
             // An earlier release may have accepted the plugin without reading its samples.
             Err(_) if arrival != Arrival::New => Vec::new(),
@@ -473,7 +482,8 @@ impl Plugins {
             tracing::warn!(plugin = name, "{warning}");
         }
         let reads_parameters = self.sandbox.reads_parameters(source, bytes)?;
-        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role, has_meaning, reads_parameters, laws })
+        let bytes = bytes.len() as u64;
+        Ok(PluginInfo { hash, name, version, bytes, role, has_meaning, needs_order, reads_parameters, laws })
     }
 
     /// Deletes a plugin that the cluster state does not refer to: its file, its instances in the sandbox, and its

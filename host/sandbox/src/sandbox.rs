@@ -527,6 +527,10 @@ impl Resolve for Sandbox {
     fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
         self.merge_with(hash, siblings, Resolver::by_value)
     }
+
+    fn declares_order(&self, hash: ResolverHash) -> bool {
+        self.data_type(hash).is_some_and(|data_type| data_type.declares_order())
+    }
 }
 
 impl DataTypes for Sandbox {

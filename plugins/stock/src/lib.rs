@@ -3,9 +3,9 @@
 //! The operations are `add`, `add N`, `take` and `take N`. Each replies with the number of items that are left, and the
 //! empty query returns the same number. A `take` of more items than are left is refused.
 //!
-//! The rule holds only if each operation sees all earlier ones, as it does in a linearizable keyspace. In any other
-//! keyspace, two nodes can each sell the last item. The state keeps totals per node, so that no sale is lost even then,
-//! and the stock shows a negative number.
+//! The rule holds only if each operation sees all earlier ones, so nodes run the operations only in linearizable
+//! keyspaces. Earlier releases ran them in any keyspace, where two nodes could each sell the last item. The state keeps
+//! totals per node, so such a stock has lost no sale, and shows a negative number.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};

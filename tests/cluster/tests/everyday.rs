@@ -1,6 +1,7 @@
 //! Keyspaces from programs, counters that return their value, and lifetimes: through Rust, `mks` and HTTP.
 
 mod ids;
+mod order;
 
 use crate::conditions::{new_request_id, wait_known};
 use mks_client::v1::{KeyspaceDefinition, Version};
@@ -60,9 +61,9 @@ async fn stored(client: &Client, keyspace: &str) -> Option<Version> {
 async fn a_name_serves_for_another_kind_of_keyspace_after_a_drop() {
     let cluster = Cluster::of(1);
     let client = cluster.node(1).client();
-    create(&cluster, settings("hits", Some("pn-counter"), false)).await;
+    create(&cluster, settings("hits", Some("pn-counter"), true)).await;
     assert_eq!(client.add_and_get(key("hits", "k"), 2).await.unwrap(), 2);
-    let same = mks(&cluster, "--json keyspace create hits --datatype pn-counter --if-not-exists");
+    let same = mks(&cluster, "--json keyspace create hits --datatype pn-counter --linearizable --if-not-exists");
     assert!(same.status == 0 && same.text().contains(r#""existed":true"#), "{same:?}");
     let other = mks(&cluster, "keyspace create hits --datatype or-set --if-not-exists");
     assert!(other.status == 1 && other.stderr.contains("pn-counter instead of the data type or-set"), "{other:?}");
@@ -72,7 +73,7 @@ async fn a_name_serves_for_another_kind_of_keyspace_after_a_drop() {
     assert_eq!(client.list_keyspaces().await.unwrap().len(), 1);
     assert_eq!(client.drop_keyspace("hits").await.unwrap_err().reason(), "UNKNOWN_KEYSPACE");
 
-    create(&cluster, settings("hits", Some("or-set"), false)).await;
+    create(&cluster, settings("hits", Some("or-set"), true)).await;
     assert_eq!(client.add_and_get(key("hits", "k"), 2).await.unwrap_err().reason(), "INVALID");
     assert_eq!(printed(&cluster, "apply k add red --view --keyspace hits"), r#"["red"]"#);
     assert_eq!(printed(&cluster, "apply k add blue --view count --keyspace hits"), "2");
@@ -169,9 +170,10 @@ async fn an_operation_can_set_the_lifetime_of_a_new_value_only() {
     let json = |line: String| serde_json::from_str::<Value>(&printed(&cluster, &line)).unwrap();
     for (keyspace, is_linearizable) in [("loose", false), ("strict", true)] {
         create(&cluster, settings(keyspace, Some("pn-counter"), is_linearizable)).await;
-        let first = json(format!("counter add ada --ttl 1h --keep-ttl --get --json -k {keyspace}"));
+        let get = if is_linearizable { "--get " } else { "" };
+        let first = json(format!("counter add ada --ttl 1h --keep-ttl {get}--json -k {keyspace}"));
         let window_end = &first["expires_ms"];
-        assert!(first["value"] == 1 && window_end.is_u64(), "{first}");
+        assert!((first["value"] == 1) == is_linearizable && window_end.is_u64(), "{first}");
         for node in 1..=3 {
             let call = format!("POST {keyspace}/apply/ada?ttl_ms=1&keep_ttl=true");
             assert_eq!(&http(&cluster, node, &call, &["--data", "add 1"]).1["expires_ms"], window_end);

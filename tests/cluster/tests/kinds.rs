@@ -37,7 +37,7 @@ const fn options(kind: Kind) -> &'static str {
         Kind::LastWriteWins => "",
         Kind::ErasingResolver => "--resolver biggest",
         Kind::MetadataResolver => "--resolver biggest --deletes resolve",
-        Kind::ValueResolver => "--resolver highest-field --param field=/version",
+        Kind::ValueResolver => "--resolver highest-field --param field=/version --deletes resolve",
         Kind::Siblings => "--resolver keep-siblings",
         Kind::MergeAtRead => "--resolver lines",
         Kind::DataType => "--datatype words",
@@ -80,7 +80,7 @@ impl Subject<'_> {
                 ("write 7; mks del $k --context $(context); echo [$(value)]", "[]")
             }
             Feature::Delete if self.kind.support(feature) != Support::Works => {
-                ("write '{\"version\":7}'; mks del $k | grep overruled; value", "{\"version\":7}")
+                ("write '{\"version\":7}'; mks del $k 2>&1 | grep -q DELETE_OVERRULED; value", "{\"version\":7}")
             }
             Feature::Delete => ("write 7; mks del $k; echo [$(value)]", "[]"),
             Feature::Ttl if !self.kind.has(feature) => ("mks put $k 7 --ttl 1s", ""),

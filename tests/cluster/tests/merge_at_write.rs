@@ -36,8 +36,6 @@ fn built() -> Result<Built, String> {
     let made = mks(&["plugin", "new", "union", "--world", "value-resolver", "--directory", &place]);
     assert_eq!(made.status, 0, "{made:?}");
     keep();
-    // These resolvers decide about deletes themselves.
-    std::fs::remove_file(folder.join("mks-plugin.toml")).unwrap();
     let change = |source: &str, from: &str, to: &str| {
         assert!(source.contains(from), "{from}");
         source.replacen(from, to, 1)
@@ -92,7 +90,7 @@ async fn owners_merge_concurrent_writes_and_converge_after_a_node_was_down() {
     assert!(reason == "LAWLESS" && message.contains("breaks a law"), "{reason}: {message}");
     let installed = done(&install(&cluster, 1, &built.union));
     assert_eq!(installed["role"], "resolver that looks at values at write", "{installed}");
-    done(&ask(&cluster, 2, &["keyspace", "create", "words", "--resolver", "union@0.1.0"]));
+    done(&ask(&cluster, 2, &["keyspace", "create", "words", "--resolver", "union@0.1.0", "--deletes", "resolve"]));
     wait_resolver(&cluster, "words", "union@0.1.0").await;
     let ttl = ask(&cluster, 1, &["put", "k", "milk", "--keyspace", "words", "--ttl", "5s"]);
     assert!(ttl.status != 0 && ttl.stderr.contains("--deletes erase"), "{ttl:?}");

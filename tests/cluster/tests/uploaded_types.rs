@@ -18,6 +18,8 @@ pub(crate) struct Built {
     lawless: PathBuf,
     /// Version 0.5.0: writes and reads only a new state format.
     changed: PathBuf,
+    /// Version 0.6.0: declares that it needs an order.
+    pub(crate) ordered: PathBuf,
 }
 
 const PRINTS: &str = "_ if { mks_guest_sdk::debug::print(&String::from_utf8_lossy(op)); false } => unreachable!(),";
@@ -59,6 +61,10 @@ fn all() -> Result<Built, String> {
             ("words", "0.5.0"),
             &changed.replace(WRITES, &format!("out.bytes(b\"form 2\");\n{WRITES}")),
         )?,
+        ordered: {
+            std::fs::write(folder.join("mks-plugin.toml"), "linearizable = true").unwrap();
+            make("0.6.0", add, add)?
+        },
     })
 }
 

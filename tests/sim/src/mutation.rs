@@ -343,4 +343,6 @@ mutations! {
     SurvivorsUnmerged, "survivors-unmerged";
     /// Injected bug: a recovery continues with the next epoch that the survivors know.
     EpochsReused, "epochs-reused";
+    /// Injected bug: an N that has fallen with the cluster does not rise again.
+    CopiesStay, "copies-stay";
 }

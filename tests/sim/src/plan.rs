@@ -37,7 +37,7 @@ pub const START_MS: u64 = 1_800_000_000_000;
 /// The simulation uses only 16 partitions, so that even a few keys share partitions.
 pub const PARTITION_BITS: u8 = 4;
 /// The feature levels of the earlier releases.
-const RELEASED_LEVELS: [u32; 4] = [0, 2, 6, 7];
+const RELEASED_LEVELS: [u32; 5] = [0, 2, 6, 7, 8];
 
 /// Limits that shrink a failing simulation run: fewer nodes, requests or faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

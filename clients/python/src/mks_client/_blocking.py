@@ -174,7 +174,7 @@ class HyperLogLog(_Wrapper[AsyncHyperLogLog]):
 
 
 class Stock(_Wrapper[AsyncStock]):
-    """A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero."""
+    """A number of items in a keyspace of the type `stock`. It never falls below zero."""
 
     add = _blocking(AsyncStock.add)
     take = _blocking(AsyncStock.take)

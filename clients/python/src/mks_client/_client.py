@@ -516,8 +516,7 @@ class AsyncClient:
     ) -> bytes:
         """Applies an operation, and answers a question about the value right after it, by default for all of it.
 
-        In a linearizable keyspace the answer is exact, and may have up to 64 bytes. Elsewhere it may lack concurrent
-        operations.
+        The keyspace must be linearizable. The answer is exact, and may have up to 64 bytes.
         """
         asked = to_bytes(question, "a question")
         done = await _data_types.apply(

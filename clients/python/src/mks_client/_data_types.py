@@ -46,6 +46,14 @@ async def apply(
     async with scope.turn(options):
         done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, request, options, Repeat.ONCE, key))
         scope.keep_token(done.session)
+    # Only a linearizable keyspace has revisions. Nodes up to 0.4.0 also answer in the others, from one owner's state.
+    if question is not None and not done.revision:
+        error = errors.Invalid(
+            f"keyspace {scope.keyspace!r} is not linearizable, so concurrent callers could get the same answer. The "
+            "operation was applied; use a keyspace from `mks keyspace create NAME --datatype TYPE --linearizable`"
+        )
+        error.may_have_happened = True
+        raise error
     return done
 
 
@@ -116,7 +124,7 @@ class AsyncCounter(_Value):
     async def add_and_get(self, amount: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> int:
         """Adds to the counter, and returns its value right after that.
 
-        In a linearizable keyspace the value is exact, so it can be an id. Elsewhere two callers may get the same one.
+        The value is exact, so it can be an id. The keyspace must be linearizable.
         """
         operation = _addition(amount)
         async with self._checked(request_id) as scope:
@@ -285,7 +293,7 @@ class AsyncHyperLogLog(_Value):
 
 
 class AsyncStock(_Value):
-    """A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero."""
+    """A number of items in a keyspace of the type `stock`. It never falls below zero."""
 
     _method = "stock"
 

@@ -32,10 +32,7 @@ export class Counter extends BuiltIn {
     await this.typed.apply(addition(amount), options);
   }
 
-  /**
-   * Adds to the counter, and returns its new value. In a linearizable keyspace that is exact, also after a retry.
-   * Elsewhere two callers can get the same value.
-   */
+  /** Adds to the counter, and returns its exact new value, also after a retry. The keyspace must be linearizable. */
   async addAndGet(amount: number | bigint = 1, options?: OperationOptions): Promise<bigint> {
     return BigInt((await this.typed.applyAndView(addition(amount), "", options)).answer.toString());
   }
@@ -168,7 +165,7 @@ export class HyperLogLog extends BuiltIn {
   }
 }
 
-/** A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero. */
+/** A number of items in a keyspace of the type `stock`. It never falls below zero. */
 export class Stock extends BuiltIn {
   /** Adds items. */
   async add(count: number | bigint = 1, options?: OperationOptions): Promise<void> {

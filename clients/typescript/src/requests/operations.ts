@@ -1,8 +1,8 @@
 // Operations and questions of any data type.
 
 import { type Checks, check, checkOptions, type Data, toBytes } from "../arguments.js";
-import { type Applied, withJson } from "../entries.js";
-import { Forbidden, Restoring, UnknownKeyspace } from "../errors.js";
+import { type Applied, quoted, withJson } from "../entries.js";
+import { Forbidden, Invalid, Restoring, UnknownKeyspace } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { BASIS, CALL, type CallOptions, type PutBasis, toCondition, WRITE, type WriteOptions } from "../options.js";
 import { Kv } from "../transport/methods.js";
@@ -44,7 +44,15 @@ export class TypedValue {
     const apply = this.#operation(operation, given);
     const request = { apply, question: toBytes(question, "a question") };
     const plan = { method: Kv.applyAndView, request, repeat: "deduplicated", options: apply.options } as const;
-    return this.#applyWith(apply, given, request.question) ?? this.#send(plan, given);
+    const applied = await (this.#applyWith(apply, given, request.question) ?? this.#send(plan, given));
+    // Only a linearizable keyspace has revisions. Nodes up to 0.4.0 also answer in the others, from one owner's state.
+    if (applied.revision !== 0n) return applied;
+    const error = new Invalid(
+      `keyspace ${quoted(this.#scope.keyspace)} is not linearizable, so concurrent callers could get the same answer. ` +
+        "The operation was applied; use a keyspace from `mks keyspace create NAME --datatype TYPE --linearizable`",
+    );
+    error.mayHaveHappened = true;
+    throw error;
   }
 
   async view(question: Data, given: CallOptions = {}): Promise<kv.ViewResponse | undefined> {

@@ -1,7 +1,7 @@
 //! `mks.v1.Backup`: the gRPC service that reads the cluster for backups, restores keyspaces and manages schedules.
 
 use super::AdminService;
-use super::keyspaces::{copies_rule, named, new_keyspace};
+use super::keyspaces::{copies_rule, named, new_keyspace, order};
 use super::rights::{SignEntry, name_of, require_keyspace_admin, signer_and_message};
 use crate::backup;
 use crate::restore;
@@ -118,6 +118,7 @@ impl AdminService {
         let asked = named(keyspace)?;
         let validator = asked.validator.clone();
         let keyspace = new_keyspace(&self.handle, asked.clone())?;
+        order::check_restored(&self.handle, &self.committed_state(), &keyspace).await?;
         let rule = copies_rule(&self.committed_state(), &keyspace, Some(CopiesRule::DEFAULT), &asked);
         let id = restore_id(&id)?;
         let name = keyspace.name.clone();

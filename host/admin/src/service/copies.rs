@@ -3,7 +3,7 @@
 
 use super::AdminService;
 use super::keyspaces::{
-    Validator, changed_keyspace, copies_rule, find_validator, keyspace_response, named, validator_of,
+    Validator, changed_keyspace, copies_rule, find_validator, keyspace_response, named, order, validator_of,
 };
 use super::resolvers::needs_repair;
 use super::rights::SignEntry;
@@ -84,6 +84,7 @@ impl AdminService {
             let state = self.committed_state();
             let altered = self.altered(&state, &request, first_rule)?;
             let begins_to_erase = altered.keyspace.mode.erases() && !state.keyspaces[&altered.id].mode.erases();
+            order::check_new_version(&self.handle, &state, &state.keyspaces[&altered.id], &altered.keyspace).await?;
             self.try_data_type(&state, altered.id, &altered.keyspace).await?;
             let outages = self.outages_of(&state, &altered).await?;
             let entry = altered.entry(&state, request.planned_in.map_or(state.epoch, Epoch));

@@ -1,6 +1,7 @@
 //! The rules of keyspace definitions: defaults, settings that exclude each other, and conversion from and to protobuf.
 
 mod deletes;
+pub(super) mod order;
 
 use super::ring;
 use deletes::with_deletes;

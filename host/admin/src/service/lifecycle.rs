@@ -2,7 +2,7 @@
 
 use super::AdminService;
 use super::keyspaces::{
-    Validator, check_same, copies_rule, find_validator, keyspace_response, named, new_keyspace, validator_of,
+    Validator, check_same, copies_rule, find_validator, keyspace_response, named, new_keyspace, order, validator_of,
     with_versions_of,
 };
 use super::rights::signer_and_message;
@@ -53,6 +53,7 @@ impl AdminService {
         if if_not_exists && let Some((id, known)) = state.keyspace(&asked.name) {
             asked = with_versions_of(known, validator_of(&state, id), asked);
         }
+        let asked = order::with_needed_order(&self.handle, &state, asked).await?;
         let keyspace = new_keyspace(&self.handle, asked.clone())?;
         let validator = find_validator(&self.handle, asked.validator())?;
         // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.

@@ -10,7 +10,9 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::json::fit_parameters;
-use mks_logic::cluster::{Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, PARAMETERS_LEVEL, Plugin, State};
+use mks_logic::cluster::{
+    Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, ORDER_LEVEL, PARAMETERS_LEVEL, Plugin, State,
+};
 use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
@@ -89,6 +91,9 @@ impl AdminService {
         let about = upload.info.clone();
         if about.has_meaning {
             self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;
+        }
+        if about.needs_order {
+            self.handle.check_level(&self.latest(), ORDER_LEVEL, "that knows data types which need an order")?;
         }
         if about.reads_parameters {
             self.handle.check_level(&self.latest(), PARAMETERS_LEVEL, "that takes plugins with parameters")?;
@@ -316,6 +321,7 @@ fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: 
         keyspaces: state.plugin_keyspaces(hash),
         shadows: shadows::shadow_reports(plugins.shadows(), state, hash),
         filter_in_use: plugins.is_filter_in_use(state, hash),
+        needs_order: plugins.resolvers().declares_order(hash),
         here: Some(here),
         role: plugin.role.name().to_owned(),
         parameters: plugins.parameters(hash).into_iter().collect(),

@@ -1,13 +1,13 @@
 //! The options that the data commands share.
 
 use crate::flags::KEYSPACE_VARIABLE;
-use crate::os::sent_ids;
 use crate::ui::terminal::shell_word;
 use crate::ui::units;
 use bytes::Bytes;
 use clap::Args;
-use mks_client::{Client, Durability, durability, duration, if_absent, if_present, if_revision};
-use mks_proto::v1::{Condition, Key, ReadOptions, WriteOptions};
+use mks_client::{Client, Durability, Error, durability, duration, if_absent, if_present, if_revision};
+use mks_logic::coordinator::retry::made_ms;
+use mks_proto::v1::{Condition, Key, KeyspaceDefinition, ReadOptions, WriteOptions};
 use std::time::Duration;
 
 /// The key that a command reads or changes.
@@ -56,8 +56,7 @@ pub(crate) struct WriteArgs {
     /// data types and in linearizable keyspaces, that holds through any node
     #[arg(long, value_parser = units::request_id, value_name = "ID")]
     request_id: Option<[u8; 16]>,
-    /// The idempotency key was sent before, from another machine or by another user. Matters for data types and in
-    /// linearizable keyspaces
+    /// The idempotency key was sent before. Matters only in a linearizable keyspace, for a key that is no UUIDv7
     #[arg(long, requires = "request_id")]
     retried: bool,
     /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
@@ -136,10 +135,21 @@ impl WriteArgs {
         }
     }
 
-    /// The options of a write that nodes may deduplicate. A request id that was sent before marks a retry.
-    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
-        let was_sent = self.request_id.is_some_and(sent_ids::may_be_retry);
-        WriteOptions { retried: self.retried || was_sent, ..self.options(ttl, context) }
+    /// The options of a write of `key` that nodes may deduplicate. A script repeats its command unchanged, so a request
+    /// id marks a retry. A linearizable key would refuse that mark on an id without a time, and does not need it.
+    pub(super) async fn deduplicated(
+        &self,
+        (client, key): (&Client, &KeyArgs),
+        ttl: Option<Duration>,
+        context: Option<&Bytes>,
+    ) -> Result<WriteOptions, Error> {
+        let is_causal = |keyspace: KeyspaceDefinition| keyspace.name == key.keyspace && keyspace.causal();
+        let retried = match self.request_id.map(u128::from_be_bytes) {
+            None => false,
+            Some(id) if self.retried || made_ms(id).is_some() => true,
+            Some(_) => client.list_keyspaces().await?.into_iter().filter_map(|listed| listed.keyspace).any(is_causal),
+        };
+        Ok(WriteOptions { retried, ..self.options(ttl, context) })
     }
 
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {

@@ -92,7 +92,7 @@ impl OperationArgs {
         condition: Option<Condition>,
         question: Option<Bytes>,
     ) -> Result<ApplyResponse, Error> {
-        let options = Some(self.common.deduplicated(self.ttl, None));
+        let options = Some(self.common.deduplicated((client, key), self.ttl, None).await?);
         let apply = ApplyRequest { key: Some(key.key()), operation, options };
         match (condition, question) {
             (condition, question) if self.keep_ttl => {
@@ -118,8 +118,7 @@ pub(crate) struct ApplyArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     condition: ConditionArgs,
-    /// Print the value after the operation, or the answer to a query about it. That is exact only in a linearizable
-    /// keyspace
+    /// Print the value after the operation, or the answer to a query about it. This needs a linearizable keyspace
     #[arg(long, value_name = "QUESTION")]
     #[allow(clippy::option_option, reason = "this is how clap declares a flag with an optional value")]
     view: Option<Option<String>>,
@@ -148,7 +147,7 @@ pub(crate) enum CounterCommand {
         /// Amount to add
         #[arg(default_value = "1", allow_negative_numbers = true)]
         amount: i128,
-        /// Print the value after the addition. It is exact, and can serve as an id, only in a linearizable keyspace
+        /// Print the value after the addition. It can serve as an id, and needs a linearizable keyspace
         #[arg(long)]
         get: bool,
         #[command(flatten)]

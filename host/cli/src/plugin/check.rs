@@ -129,7 +129,6 @@ struct PluginUnderTest {
     samples: Vec<Vec<u8>>,
     /// The argument of an inspector.
     argument: Bytes,
-    declares_erasing: bool,
 }
 
 impl PluginUnderTest {
@@ -141,7 +140,6 @@ impl PluginUnderTest {
     ) -> Result<Self, Failure> {
         let samples = inputs.samples.or_embedded(bytes)?;
         let config = inputs.adapter.config()?;
-        let declares_erasing = mks_sandbox::declares_erasing(bytes);
         if inputs.argument.is_some() && !matches!(plugin, Plugin::Inspector(_)) {
             return Err(Failure::Usage("--argument is for inspectors, and this plugin is none".to_owned()));
         }
@@ -151,7 +149,7 @@ impl PluginUnderTest {
                 let what = "--option and --secret are for storage adapters and engines, and this plugin is neither";
                 return Err(Failure::Usage(what.to_owned()));
             }
-            return Ok(Self { plugin, config, opened: None, samples, argument, declares_erasing });
+            return Ok(Self { plugin, config, opened: None, samples, argument });
         }
         // A pipe can be read only once.
         let source = AdapterSource::Bytes { name: name.to_owned(), bytes: bytes.to_vec() };
@@ -164,7 +162,7 @@ impl PluginUnderTest {
                 "--values and --size are for plugins that see values or their sizes, and this plugin sees neither";
             return Err(Failure::Usage(what.to_owned()));
         }
-        Ok(Self { plugin, config, opened: Some(opened), samples, argument, declares_erasing })
+        Ok(Self { plugin, config, opened: Some(opened), samples, argument })
     }
 
     /// The adapter, if it transforms values. Other adapters have no laws and no calls worth measuring.
@@ -339,15 +337,15 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
                 Moment::AtWrite => "at write, on every owner",
                 Moment::AtRead => "at read; the store keeps siblings",
             };
-            let erases = subject.declares_erasing.then(|| "lets deletes erase by default".into());
-            [format!("sees {sees}"), format!("settles {when}")].into_iter().chain(erases).collect()
+            vec![format!("sees {sees}"), format!("settles {when}")]
         }
         Plugin::DataType(data_type) => {
             let summaries = data_type.has_summaries().then_some("has summaries of its states");
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
             let trims = data_type.trims().then_some("keeps what is written after a delete");
             let documents = data_type.has_documents().then_some("takes puts and gets");
-            summaries.into_iter().chain(meaning).chain(trims).chain(documents).map(str::to_owned).collect()
+            let order = data_type.declares_order().then_some(super::report::NEEDS_ORDER);
+            [summaries, meaning, trims, documents, order].into_iter().flatten().map(str::to_owned).collect()
         }
         Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {

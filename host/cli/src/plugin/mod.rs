@@ -127,13 +127,12 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let given = args.samples.read()?;
     let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
-    let erases = make::defaults::asks_for_erasing(directory)?;
+    let defaults = make::defaults::Defaults::read(directory)?;
     let mut bytes = args.component()?;
-    if erases {
-        mks_sandbox::declare_erasing(&mut bytes);
-    }
+    defaults.declare(&mut bytes);
     let (_home, sandbox) = sandbox_for(&bytes)?;
     let (about, refusal) = identify(&sandbox, &bytes).map_err(anyhow::Error::from)?;
+    defaults.check_fits(about.kind)?;
     let default_file = args.default_file(&about.name);
     let file = args.output.clone().unwrap_or_else(|| default_file.clone());
     let samples = samples::embed(about.carries_samples(), &mut bytes, given, directory, [&file, &default_file])?;

@@ -13,6 +13,7 @@ use std::fmt::Write as _;
 
 /// The length of the hash prefix in tables.
 const DIGITS_SHOWN: usize = 12;
+pub(super) const NEEDS_ORDER: &str = "needs a linearizable keyspace";
 /// The value of `Plugin.role` for a data type.
 pub(super) const DATA_TYPE: &str = Role::DataType.name();
 const INSPECTOR: &str = Role::Inspector.name();
@@ -57,7 +58,7 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
             "node": quarantine.node, "reason": quarantine.reason, "since_epoch": quarantine.since_epoch, "ends": quarantine.ends,
         })),
         "parameters": parameters_json(plugin),
-        "keyspaces": plugin.keyspaces, "filter_in_use": plugin.filter_in_use,
+        "keyspaces": plugin.keyspaces, "filter_in_use": plugin.filter_in_use, "needs_order": plugin.needs_order,
         "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
         "here": {
             "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
@@ -112,6 +113,9 @@ pub(super) fn list_text(all: &ListPluginsResponse) -> String {
         if let Some(PluginQuarantine { node, reason, .. }) = &plugin.quarantine {
             let _ = writeln!(text, "{} is in quarantine; node {node} reported: {reason}", full_name(plugin));
         }
+        if plugin.needs_order {
+            let _ = writeln!(text, "{} {NEEDS_ORDER}", full_name(plugin));
+        }
     }
     text + &format!("fingerprint of node {node}'s plugin directory: {fingerprint}")
 }
@@ -125,6 +129,9 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     line("plugin", &full_name(plugin));
     line("hash", &plugin.hash);
     line("role", &plugin.role);
+    if plugin.needs_order {
+        line("", NEEDS_ORDER);
+    }
     for (name, value) in BTreeMap::from_iter(&plugin.parameters) {
         line("parameter", &format!("{name}={}", shortened(readable(value))));
     }

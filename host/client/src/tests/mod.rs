@@ -7,7 +7,10 @@ use crate::transport::connect::lazy_channel;
 use crate::transport::link::Link;
 use crate::transport::routes::{KeyspaceKind, Placement, Routes};
 use crate::{Client, get_request, if_absent, key, put_if_request, put_request, request_id};
-use mks_proto::v1::{PutRequest, RangeRequest, RingRange, RingResponse, ViewRequest, WriteOptions};
+use mks_proto::v1::{
+    ApplyAndViewRequest, ApplyKeepingTtlRequest, ApplyRequest, PutRequest, RangeRequest, RingRange, RingResponse,
+    ViewRequest, WriteOptions,
+};
 use mock::{MockNode, Mode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -248,4 +251,19 @@ mod regions {
         }
         assert_eq!(far.requests(), 0);
     }
+}
+
+#[tokio::test]
+async fn an_answer_from_a_keyspace_without_revisions_is_an_error() {
+    with_both_clients([Mode::Healthy; 2], async |client, _| {
+        let apply = Some(ApplyRequest { key: Some(key("", "k")), operation: "add".into(), options: None });
+        let hit = |question| ApplyKeepingTtlRequest { apply: apply.clone(), condition: None, question };
+        let asking = ApplyAndViewRequest { apply: apply.clone(), question: "".into() };
+        for result in [client.apply_and_view(asking).await, client.apply_keeping_ttl(hit(Some("".into()))).await] {
+            let error = result.unwrap_err();
+            assert!(error.may_have_happened() && error.to_string().contains("not linearizable"), "{error}");
+        }
+        client.apply_keeping_ttl(hit(None)).await.unwrap();
+    })
+    .await;
 }

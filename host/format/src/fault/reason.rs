@@ -134,7 +134,7 @@ reasons! {
     /// A restore is filling the keyspace.
     Restoring = "RESTORING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Wait until `mks restore --status` no longer lists the keyspace.", from(OpError::Restoring { .. });
-    /// The keyspace has lost copies, so it refuses backups and linearizable requests.
+    /// The keyspace has lost copies, so it refuses backups, and requests that need the latest value.
     DataLost = "DATA_LOST", FailedPrecondition, CONFLICT, No,
         "Restore the keyspace, or run `mks keyspace accept-loss`.", from(OpError::DataLost { .. });
     /// The node has just started and can't write yet.

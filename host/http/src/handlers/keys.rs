@@ -461,9 +461,6 @@ pub(super) fn written_fields(written: &WriteResponse) -> Value {
     if written.revision != 0 {
         json["revision"] = written.revision.to_string().into();
     }
-    if written.overruled {
-        json["overruled"] = true.into();
-    }
     json
 }
 

@@ -44,6 +44,7 @@ impl State {
         Ok(Applied::Done)
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of entry")]
     fn dispatch(&mut self, entry: &Entry, at_ms: u64) -> Result<Applied, Refusal> {
         self.check_bootstrapped(entry)?;
         match entry {

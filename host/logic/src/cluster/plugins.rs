@@ -8,6 +8,7 @@
 //! - *Quarantined* if it fails too often. All nodes then keep all versions in its keyspaces, until the quarantine ends
 //!   or the keyspaces get another resolver.
 
+mod order;
 mod pauses;
 pub(super) mod shadows;
 pub(super) mod uses;
@@ -374,6 +375,8 @@ impl State {
                 format!("plugin {} {shadows} keyspace {keyspace:?}", named(plugin)?)
             }
             Entry::CreateValidated { keyspace, validator }
+            | Entry::CreateWithRule { keyspace, validator: Some(validator), .. }
+            | Entry::AlterWithRule { keyspace, validator: Some(validator), .. }
             | Entry::AlterValidated { keyspace, validator: Some(validator), .. } => {
                 format!("keyspace {:?} has the validator {}", keyspace.name, named(validator)?)
             }

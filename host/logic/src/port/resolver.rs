@@ -246,6 +246,12 @@ pub trait Resolve: Send + Sync {
     /// # Errors
     /// On a trap, a timeout, an invalid result or a missing plugin. The owner then keeps all siblings.
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError>;
+
+    /// Whether this node has loaded the plugin, and it declares that no merge can settle its concurrent operations.
+    /// The event loop asks this, so it runs no plugin.
+    fn declares_order(&self, _plugin: ResolverHash) -> bool {
+        false
+    }
 }
 
 /// The versions of one key with their values: the input of [`Resolve::merge`].

@@ -21,9 +21,6 @@ use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use bytes::Bytes;
 
-/// From this feature level on, the search for a receipt names its epoch, and owners that know a later ring refuse it.
-pub const DEDUP_EPOCH_LEVEL: u32 = 9;
-
 /// Correlates an answer with its request. The node that sends the request chooses the tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Tag(pub u64);
@@ -79,7 +76,7 @@ pub enum Message {
         /// operation with an earlier timestamp.
         claim: Hlc,
         /// The epoch in which the coordinator has chosen whom to ask. An owner that knows a later ring answers
-        /// [`WriteOutcome::StaleEpoch`]. `None` unless both nodes support [`DEDUP_EPOCH_LEVEL`].
+        /// [`WriteOutcome::StaleEpoch`]. `None` unless both nodes support [`crate::cluster::DEDUP_EPOCH_LEVEL`].
         epoch: Option<Epoch>,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).

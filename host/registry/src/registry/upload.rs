@@ -63,8 +63,9 @@ impl Plugins {
         let Announced { name, version, bytes, role, .. } = state.plugins.get(&hash)?.clone();
         let has_meaning = self.sandbox.data_type(hash).is_some_and(|data_type| data_type.has_meaning());
         let laws = self.law_report(hash)?;
-        // The cluster has the plugin, so it has the level that the plugin's imports need.
-        let info = PluginInfo { hash, name, version, bytes, role, has_meaning, reads_parameters: false, laws };
+        // The cluster has the plugin already, so neither its imports nor its declarations need a check of the level.
+        let (needs_order, reads_parameters) = (false, false);
+        let info = PluginInfo { hash, name, version, bytes, role, has_meaning, needs_order, reads_parameters, laws };
         let upload = Upload::pin(self, info, None);
         (self.is_ready(hash) && matches!(self.components.read(hash), Ok(Some(_)))).then_some(upload)
     }

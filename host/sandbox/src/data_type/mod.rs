@@ -21,6 +21,7 @@ use crate::counters::CallCounters;
 use crate::error::SandboxError;
 use crate::loader::configuration::PARAMETERS;
 use crate::loader::{Interface, Loader, check_info};
+use crate::order::declares_order;
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
 use crate::runtime::bindings::meanings::meaning;
@@ -83,6 +84,7 @@ pub struct DataType {
     meaning: Option<meaning::GuestIndices>,
     trimming: Option<trimmable::trimming::GuestIndices>,
     documents: Option<replaceable::documents::GuestIndices>,
+    declares_order: bool,
     limits: CallLimits,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
@@ -156,6 +158,7 @@ impl DataType {
             meaning,
             trimming,
             documents,
+            declares_order: declares_order(bytes),
             limits,
             builtin: false,
             circuit_breaker: CircuitBreaker::default(),
@@ -183,6 +186,12 @@ impl DataType {
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
+    }
+
+    /// Whether the plugin declares that its keyspaces must be linearizable.
+    #[must_use]
+    pub const fn declares_order(&self) -> bool {
+        self.declares_order
     }
 
     /// The BLAKE3 hash of the component.

@@ -18,7 +18,9 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     shell.addresses = cluster.node(1).client_address().to_string();
     let planned = shell.succeeds("mks node replace 3 --by 4 --plan");
     assert!(planned.contains("OUTAGE: keyspace \"locks\" loses the majority"), "{planned}");
-    shell.succeeds("mks node replace 3 --by 4 --wait");
+    let refused = shell.run("mks node replace 3 --by 4 --wait").stderr;
+    let confirmation = refused.find("--planned-in").map(|start| refused[start..].lines().next().unwrap());
+    shell.succeeds(&format!("mks node replace 3 --by 4 --wait {}", confirmation.expect(&refused)));
 
     let doctor = || shell.run("mks doctor").text();
     let advice = "restore --at now --from REPOSITORY --keyspace orders --missing";

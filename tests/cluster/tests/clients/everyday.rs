@@ -102,14 +102,19 @@ pub(super) fn lifetimes_are_changed_and_kept(_: &Suite, driver: &Driver) {
 }
 
 pub(super) fn counters_return_their_values(_: &Suite, driver: &Driver) {
-    for key in [driver.key_in(COUNTERS), driver.key_in(IDS)] {
+    let (loose, key) = (driver.key_in(COUNTERS), driver.key_in(IDS));
+    for key in [&loose, &key] {
         assert_eq!(driver.ok(key.op("count")), "0");
         driver.ok(key.op_with("add", json!({"amount": "-3"})));
-        assert_eq!(driver.ok(key.draw()), "-2");
-        // A float can't hold these numbers.
-        assert_eq!(driver.ok(key.op_with("add_and_get", json!({"amount": "9007199254740995"}))), "9007199254740993");
-        assert_eq!(driver.ok(key.op("count")), "9007199254740993");
     }
+    assert_eq!(driver.ok(key.draw()), "-2");
+    // A float can't hold these numbers.
+    assert_eq!(driver.ok(key.op_with("add_and_get", json!({"amount": "9007199254740995"}))), "9007199254740993");
+    assert_eq!(driver.ok(key.op("count")), "9007199254740993");
+    for request in [loose.draw(), loose.op_with("hit", json!({"ttl_ms": 60_000}))] {
+        assert_eq!(driver.refusal(request), "INVALID");
+    }
+    assert_eq!(driver.ok(loose.op("count")), "-3");
 }
 
 /// A key remembers only 256 writes.

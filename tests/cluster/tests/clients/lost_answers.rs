@@ -30,6 +30,8 @@ pub(super) fn an_addition_counts_once(suite: &Suite, driver: &Driver) {
     let key = driver.key_in(COUNTERS);
     lose_answer(suite, driver, key.op_with("add", json!({"amount": "5"})), || wait_for_addition(suite, &key)).ok();
     assert_eq!(suite.observer.ok(key.op("count")), "5");
+    let key = driver.key_in(IDS);
+    driver.ok(key.op_with("add", json!({"amount": "5"})));
     let hit = lose_answer(suite, driver, key.op_with("hit", json!({"ttl_ms": 1})), || {
         eventually("the hit is stored, and has not shortened the lifetime", || {
             suite.observer.ok(key.op("count")) == "6"

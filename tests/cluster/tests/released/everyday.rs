@@ -1,5 +1,6 @@
 //! Touch, kept lifetimes and the value of a counter, during and after an upgrade.
 
+use crate::security::succeeds;
 use mks_client::v1::KeyspaceDefinition;
 use mks_client::{Client, Error, get_request, key, put_request, touch_request};
 use mks_tests_cluster::{Cluster, TextClient as _, curl};
@@ -7,11 +8,12 @@ use std::time::Duration;
 
 const KEY: &str = "everyday";
 
-async fn send_each(client: &Client) -> [Result<(), Error>; 3] {
+/// `counters` is a keyspace of the type `pn-counter`.
+async fn send_each(client: &Client, counters: &str) -> [Result<(), Error>; 3] {
     [
         client.touch(touch_request(key("", KEY), Some(Duration::from_secs(3_600)))).await.map(drop),
         client.put_keeping_ttl(put_request(key("", KEY), "new"), None).await.map(drop),
-        client.add_and_get(key("hits", KEY), 1).await.map(drop),
+        client.add_and_get(key(counters, KEY), 1).await.map(drop),
     ]
 }
 
@@ -21,7 +23,7 @@ pub(super) async fn assert_refused(cluster: &Cluster, id: u64, is_upgraded: bool
     client.put_text(KEY, "old").await.unwrap();
     // The first client sends unary calls, and the second uses a session.
     for client in [client.clone(), client.clone().discover().await.unwrap()] {
-        for result in send_each(&client).await {
+        for result in send_each(&client, "hits").await {
             assert_eq!(result.as_ref().map_err(Error::reason), Err("NOT_UPGRADED"), "node {id}: {result:?}");
         }
     }
@@ -41,9 +43,11 @@ pub(super) async fn assert_served(cluster: &Cluster) {
     client.put_text(KEY, "old").await.unwrap();
     let is_served = async |_: &Cluster| client.touch(touch_request(key("", KEY), None)).await.is_ok();
     cluster.eventually("the level has risen", is_served).await;
+    succeeds(cluster, "mks keyspace create serials --datatype pn-counter --linearizable");
     cluster.wait_same_epoch().await;
-    send_each(&client).await.into_iter().for_each(Result::unwrap);
+    send_each(&client, "serials").await.into_iter().for_each(Result::unwrap);
     let version = client.get(get_request(key("", KEY))).await.unwrap().version.unwrap();
     assert!(version.value == "new" && version.expires_ms > 0, "{version:?}");
-    assert_eq!(client.add_and_get(key("hits", KEY), 1).await.unwrap(), 2);
+    assert_eq!(client.add_and_get(key("serials", KEY), 1).await.unwrap(), 2);
+    assert_eq!(succeeds(cluster, &format!("mks counter get {KEY} --keyspace hits")), "0");
 }

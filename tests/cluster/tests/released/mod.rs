@@ -15,6 +15,7 @@ mod everyday;
 mod increments;
 mod linearizable;
 mod make;
+mod order;
 mod record;
 mod recovery;
 mod regions;

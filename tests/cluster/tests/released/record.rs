@@ -13,7 +13,8 @@ use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, ForwardedReply,
-    ForwardedRequest, Frame, LoadReport, LoadReportRequest, NodeReport, PeerMessage, PluginLogReport, PluginLogRequest,
+    ForwardedRequest, Frame, LoadReport, LoadReportRequest, NodeReport, PeerMessage, PeerRepairRequest,
+    PluginLogReport, PluginLogRequest, RepairProgress,
 };
 use mks_store::Options;
 use mks_tests_cluster::{Cluster, NodeSetup, curl, mks_at, mks_json};
@@ -135,6 +136,7 @@ struct Recorder {
 
 #[tonic::async_trait]
 impl Peer for Recorder {
+    type RepairStream = Streaming<RepairProgress>;
     type StreamStream = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
     async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
@@ -172,6 +174,10 @@ impl Peer for Recorder {
 
     async fn plugin_log(&self, request: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {
         self.node.clone().plugin_log(request).await
+    }
+
+    async fn repair(&self, request: Request<PeerRepairRequest>) -> Result<Response<Self::RepairStream>, Status> {
+        self.node.clone().repair(request).await
     }
 
     async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {

@@ -6,6 +6,7 @@
 
 use super::archive::{archives, start_unpacked, unpacked};
 use super::{ANSWERS, Case, answers, assert_delivered};
+use crate::security::succeeds;
 use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +82,12 @@ fn add(path: &str, value: &Value, shapes: &mut Shapes) {
 /// Adds the JSON fields of the commands, and the metric series of a running cluster.
 fn collect<'a>(cluster: &Cluster, commands: impl IntoIterator<Item = &'a str>, shapes: &mut Shapes) {
     for command in commands {
-        let words: Vec<&str> = ["--json"].into_iter().chain(command.split(' ')).collect();
+        // Up to 0.4.0, `--get` also worked in the archives' keyspace of counters, which is not linearizable.
+        let line = command.replace("--get --keyspace hits", "--get --keyspace serials");
+        if line != command {
+            succeeds(cluster, "mks keyspace create serials --datatype pn-counter --linearizable");
+        }
+        let words: Vec<&str> = ["--json"].into_iter().chain(line.split(' ')).collect();
         let output = mks_at(&cluster.node(1).client_address().to_string(), &words);
         let text = if output.stdout.is_empty() { output.stderr.clone() } else { output.text() };
         let json = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{command}: {error}: {output:?}"));

@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// The environment variable with the binary of the release.
-const OLD: &str = "MKS_OLD_BIN";
+pub(super) const OLD: &str = "MKS_OLD_BIN";
 const IDS: [u64; 3] = [1, 2, 3];
 /// Keys that clients put, delete and read at the same time.
 const KEYS: u64 = 60;
@@ -40,7 +40,7 @@ const STRONG: &str = "strong";
 const WRITES_PER_STAGE: u64 = 50;
 
 /// The level that the cluster has reached. Zero for the first release, which has no levels.
-fn level(cluster: &Cluster) -> u32 {
+pub(super) fn level(cluster: &Cluster) -> u32 {
     let epochs = mks_json(&cluster.node(1).client_address().to_string(), &["epoch"]);
     let level_of = |what: &str| what.split_once("reached level ")?.1.split(':').next()?.parse().ok();
     epochs["events"].as_array().unwrap().iter().filter_map(|event| level_of(event["what"].as_str()?)).max().unwrap_or(0)

@@ -16,6 +16,7 @@ use mks_logic::model::limits::Limits;
 pub enum Script {
     MoveBackAndForth,
     MoveAway,
+    ShrinkAndGrow,
     SetOneClockAhead,
     CorruptUnreadRecord,
     ReturnToOldDisk,
@@ -80,6 +81,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("moves", moves, &[Bug::UnionQuorum, Bug::AnyEpoch, Bug::NothingDropped]),
     scenario("moves-of-only-copies", moves_of_only_copies, &[Bug::CutoverBeforeSync, Bug::DeadSession]),
     scenario("copies", copies, &[Bug::CopiesAtOnce, Bug::UngroupedDigests]),
+    scenario("following-copies", following_copies, &[Bug::CopiesStay]),
     scenario(
         "operators",
         operators,
@@ -381,6 +383,11 @@ fn moves_of_only_copies(seed: u64) -> Plan {
 fn copies(seed: u64) -> Plan {
     let plan = busy(seed, Workload::Registers, &[Fault::Copies]);
     Plan { nodes: 5, quorums: (1, 1, 1), keys: 30, clients: 12, think_us: 20 * MS, load_us: 600 * MS, ..plan }
+}
+
+/// The cluster shrinks below three nodes and grows again, and N follows it.
+fn following_copies(seed: u64) -> Plan {
+    scripted(Script::ShrinkAndGrow, Plan { nodes: 3, clients: 8, load_us: 2_500 * MS, ..moves(seed) })
 }
 
 fn operators(seed: u64) -> Plan {

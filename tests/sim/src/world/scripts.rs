@@ -54,7 +54,8 @@ fn move_away(world: &mut World) {
 fn set_copies_rule(world: &mut World, rule: CopiesRule) {
     for _ in 0..50 {
         let state = &world.sim.log.state;
-        let Some((_, keyspace)) = state.keyspaces.iter().find(|(id, _)| state.copies_rules.get(id) != Some(&rule)) else {
+        let Some((_, keyspace)) = state.keyspaces.iter().find(|(id, _)| state.copies_rules.get(id) != Some(&rule))
+        else {
             return;
         };
         world.propose(Entry::AlterWithRule { keyspace: keyspace.clone(), seen: state.epoch, validator: None, rule });

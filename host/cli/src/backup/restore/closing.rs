@@ -20,7 +20,7 @@ pub(super) type RestoreIds = HashMap<String, Bytes>;
 /// Closes a keyspace. Returns how many of its objects earlier runs have restored.
 pub(super) async fn close(client: &Client, backup: &str, step: &KeyspaceStep<'_>) -> Result<u64, Error> {
     let request = BeginRestoreRequest {
-        keyspace: Some(step.definition.clone()),
+        keyspace: Some(step.requested_definition()),
         backup: backup.to_owned(),
         id: step.id.clone(),
         only_missing: step.only_missing,

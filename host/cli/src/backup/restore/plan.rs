@@ -15,6 +15,7 @@ use clap::Args;
 use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin, Totals};
 use mks_client::{ALL_REGIONS, Client, Error, Retry};
 use mks_format::keyspace::definition_message;
+use mks_logic::cluster::{Keyspace, N_DEFAULT};
 use mks_proto::v1::{
     BackupStatus, CapacityResponse, Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin,
     ReadOptions, RestoreSize, RestoreStatus, RestoreUsersRequest, RestoreUsersResponse, RingRequest, RingResponse,
@@ -32,7 +33,8 @@ pub(super) struct Choices {
     /// Restore the one chosen keyspace under this name
     #[arg(long = "as", id = "new_name", value_name = "NEW", value_parser = keyspace_name)]
     pub(super) new_name: Option<String>,
-    /// Number of owners of each key (N) in new keyspaces [default: as in the backup, if the cluster allows it]
+    /// Number of owners of each key (N) in new keyspaces [default: as in the backup and at least 3, if the cluster
+    /// allows it]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
     n: Option<u32>,
     /// In a keyspace that has values, replace them by those of the backup. Keys that the backup lacks stay
@@ -77,6 +79,8 @@ pub(super) struct KeyspaceStep<'a> {
     pub(super) definition: KeyspaceDefinition,
     pub(super) id: Bytes,
     pub(super) only_missing: bool,
+    /// Whether the N of a new keyspace follows the size of the cluster.
+    follows_cluster: bool,
     found: ExistingKeyspace,
 }
 
@@ -138,6 +142,60 @@ impl ClusterSnapshot {
         definition.n = Some(n);
         definition.r = Some(self.quorum_max(definition) / 2 + 1);
         definition.w = definition.r;
+    }
+
+    /// Whether a new keyspace with this N, which no operator has chosen, follows the size of the cluster.
+    fn is_followed_by(&self, n: u32) -> bool {
+        n <= N_DEFAULT.into() && self.region_copies == 0
+    }
+
+    /// Fits N, R and W of a new keyspace to the cluster, and returns the remark about that. Fails if an operator has
+    /// chosen an N that does not fit.
+    fn fit_copies(&self, wanted: &mut KeyspaceDefinition, is_chosen: bool) -> Result<Option<String>, Failure> {
+        let (name, n) = (wanted.name.clone(), wanted.n());
+        let (most, usual) = (self.fitting_n(n), self.fitting_n(N_DEFAULT.into()));
+        let in_regions = format!("beyond one region, n must be a multiple of {}", self.region_copies);
+        if is_chosen && n > most {
+            return Err(Failure::Usage(match n <= self.owners_max {
+                true => format!("--n {n} does not fit: {in_regions}. Nothing was changed; try {most}"),
+                false => format!(
+                    "--n {n} is too high: the ring of this cluster allows {most}. Nothing was changed; restore with \
+                     fewer copies, then raise n with `mks keyspace alter`"
+                ),
+            }));
+        }
+        let (fitted, reason) = match n {
+            _ if !is_chosen && (n < usual || self.is_followed_by(n)) => (usual, "that fits this cluster".to_owned()),
+            _ if n <= self.owners_max => (most, in_regions),
+            _ => (most, format!("the ring allows no more. With more nodes, run `mks keyspace alter {name} --n {n}`")),
+        };
+        if fitted != n {
+            self.set_n(wanted, fitted);
+            return Ok(Some(format!("keyspace {name} gets n = {fitted} instead of {n}: {reason}")));
+        }
+        let (r, w, owners) = (wanted.r(), wanted.w(), self.quorum_max(wanted));
+        if r.max(w) > owners || r + w <= owners && is_regional_majority(wanted) {
+            self.set_n(wanted, n);
+            return Ok(Some(format!("keyspace {name} gets r = w = {}, as they count {owners} owners", wanted.w())));
+        }
+        Ok((r + w <= owners).then(|| {
+            format!(
+                "keyspace {name} keeps r = {r} and w = {w} of {owners} owners, so a read may miss a write. `mks keyspace \
+                 alter` raises them"
+            )
+        }))
+    }
+
+    /// Makes a keyspace linearizable if its data type needs that, which earlier releases did not demand. Returns the
+    /// remark about the change.
+    fn give_order(&self, definition: &mut KeyspaceDefinition) -> Option<String> {
+        if definition.linearizable() || !Keyspace::built_in_needs_order(definition.data_type()) {
+            return None;
+        }
+        (definition.linearizable, definition.causal) = (Some(true), Some(false));
+        definition.set_durability(Durability::Sync);
+        self.set_n(definition, definition.n());
+        Some(format!("keyspace {} becomes linearizable, as {} needs that", definition.name, definition.data_type()))
     }
 }
 
@@ -253,6 +311,17 @@ impl KeyspaceStep<'_> {
         self.found == ExistingKeyspace::Nothing && is_used
     }
 
+    /// The definition for the cluster. It names no N if that follows the cluster, and then no default quorum.
+    pub(super) fn requested_definition(&self) -> KeyspaceDefinition {
+        let definition = self.definition.clone();
+        if !self.follows_cluster {
+            return definition;
+        }
+        let majority = definition.n() / 2 + 1;
+        let [r, w] = [definition.r, definition.w].map(|quorum| quorum.filter(|quorum| *quorum != majority));
+        KeyspaceDefinition { n: None, regions: None, r, w, ..definition }
+    }
+
     /// Whether an earlier run may have written some of the keyspace.
     pub(super) fn is_resumed(&self) -> bool {
         self.found == ExistingKeyspace::Begun
@@ -340,12 +409,14 @@ fn step<'a>(
     let id = restore_id(backup, stored.definition.id);
     let mut wanted = definition(&stored.definition, name);
     wanted.validator = validator.map(|plugin| plugin.info.full_name());
+    let follows_cluster = choices.n.is_none() && cluster.is_followed_by(wanted.n());
     let step = |found, definition, only_missing| KeyspaceStep {
         stored,
         validator,
         definition,
         id: id.clone(),
         only_missing,
+        follows_cluster,
         found,
     };
     if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {
@@ -360,38 +431,8 @@ fn step<'a>(
         return Ok(step(ExistingKeyspace::Begun, definition, running.only_missing));
     }
     let Some(known) = cluster.keyspaces.iter().find(|known| known.name == *name) else {
-        let n = wanted.n();
-        let most = cluster.fitting_n(n);
-        if n > most && n <= cluster.owners_max {
-            let reason = format!("beyond one region, n must be a multiple of {}", cluster.region_copies);
-            if choices.n.is_some() {
-                return Err(Failure::Usage(format!("--n {n} does not fit: {reason}. Nothing was changed; try {most}")));
-            }
-            remarks.push(format!("keyspace {name} gets n = {most} instead of {n}: {reason}"));
-            cluster.set_n(&mut wanted, most);
-        } else if n > most && choices.n.is_some() {
-            return Err(Failure::Usage(format!(
-                "--n {n} is too high: the ring of this cluster allows {most}. Nothing was changed; restore with \
-                 fewer copies, then raise n with `mks keyspace alter`"
-            )));
-        } else if n > most {
-            remarks.push(format!(
-                "keyspace {name} gets n = {most} instead of {n}, as the ring of this cluster allows no more. With \
-                 enough nodes, `mks keyspace alter {name} --n {n}` raises it"
-            ));
-            cluster.set_n(&mut wanted, most);
-        } else if wanted.r().max(wanted.w()) > cluster.quorum_max(&wanted) {
-            cluster.set_n(&mut wanted, n);
-            remarks.push(format!("keyspace {name} gets r = w = {}, as they count one region's owners", wanted.w()));
-        } else if wanted.r() + wanted.w() <= cluster.quorum_max(&wanted) {
-            remarks.push(format!(
-                "keyspace {name} keeps r = {} and w = {} of {} owners, so a read may miss a write. `mks keyspace alter` \
-                 raises them",
-                wanted.r(),
-                wanted.w(),
-                cluster.quorum_max(&wanted)
-            ));
-        }
+        remarks.extend(cluster.give_order(&mut wanted));
+        remarks.extend(cluster.fit_copies(&mut wanted, choices.n.is_some())?);
         return Ok(step(ExistingKeyspace::Nothing, wanted, choices.missing));
     };
     check_same_kind(known, &wanted)?;
@@ -403,6 +444,12 @@ fn step<'a>(
     }
     let found = if choices.over || choices.missing { ExistingKeyspace::InUse } else { ExistingKeyspace::Empty };
     Ok(step(found, known.clone(), choices.missing))
+}
+
+/// Whether R and W are majorities of the owners in one of several regions. A backup does not record its regions.
+fn is_regional_majority(definition: &KeyspaceDefinition) -> bool {
+    let (n, r, w) = (definition.n(), definition.r(), definition.w());
+    r == w && (2..n).any(|copies| n % copies == 0 && r == copies / 2 + 1)
 }
 
 fn definition(stored: &Definition, name: &str) -> KeyspaceDefinition {
@@ -442,7 +489,9 @@ fn check_same_kind(known: &KeyspaceDefinition, wanted: &KeyspaceDefinition) -> R
         (false, true) => "causal",
         (false, false) => "plain",
     };
-    if kind(known) == kind(wanted) && is_same_type(known.data_type(), wanted.data_type()) {
+    // A restore joins the concurrent states of a data type, so they also fit into a linearizable keyspace.
+    let gains_order = known.linearizable() && known.data_type.is_some();
+    if (kind(known) == kind(wanted) || gains_order) && is_same_type(known.data_type(), wanted.data_type()) {
         return Ok(());
     }
     let [is, was] = [known, wanted].map(|definition| format!("{} with {}", kind(definition), plugin_name(definition)));

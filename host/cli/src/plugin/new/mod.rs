@@ -65,7 +65,7 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
     }
     let directory = args.directory.clone().unwrap_or_else(|| PathBuf::from(&args.name));
     let mut files = files(args)?;
-    if matches!(args.world, World::Resolver | World::ValueResolver) {
+    if args.world == World::Datatype {
         files.push((defaults::FILE.into(), defaults::TEMPLATE.into()));
     }
     write(&directory, &files)?;

@@ -125,11 +125,22 @@ impl Node {
 
     fn check_question(&self, request: &Request) -> Result<(), OpError> {
         let Some(question) = &request.question else { return Ok(()) };
-        if !matches!(request.operation, Operation::Apply { .. }) {
+        let Operation::Apply { key, .. } = &request.operation else {
             return Err(OpError::Invalid("only an operation of a data type takes a question; nothing was done".into()));
-        }
+        };
         too_large("the question", question.len(), self.view.limits.value_bytes_max)?;
-        self.check_level(ANSWERS_LEVEL)
+        self.check_level(ANSWERS_LEVEL)?;
+        self.require(key, Feature::Operation)?;
+        let keyspace = self.view.keyspace(key.keyspace)?;
+        if keyspace.is_linearizable() {
+            return Ok(());
+        }
+        Err(OpError::Invalid(format!(
+            "keyspace {:?} is not linearizable, so an operation can't return the value: concurrent callers could get \
+             the same one. Nothing was written; read the value after the operation, or use a keyspace from `mks \
+             keyspace create NAME --datatype {} --linearizable`",
+            keyspace.name, keyspace.resolver
+        )))
     }
 
     fn check_filter(&self, request: &Request) -> Result<(), OpError> {

@@ -38,6 +38,7 @@ mod serve;
 pub(crate) use claims::Claims;
 pub(crate) use serve::DedupAsk;
 
+use crate::cluster::DEDUP_EPOCH_LEVEL;
 use crate::coordinator::retry::made_ms;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
@@ -51,7 +52,7 @@ use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
-use crate::protocol::message::{DEDUP_EPOCH_LEVEL, Message, Tag, WriteOutcome};
+use crate::protocol::message::{Message, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;

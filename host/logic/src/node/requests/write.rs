@@ -189,6 +189,9 @@ impl Node {
         let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
         let known = dedup.as_ref().and_then(|dedup| dedup.known.as_ref());
         let is_new_value = matches!(&update, Update::Apply(action, _) if action.payload().is_some()) && known.is_none();
+        if is_new_value && !matches!(request.operation, Operation::PutState { .. }) {
+            keyspace.require_order(step.resolve).map_err(OpError::Invalid)?;
+        }
         let validator = if is_new_value { self.validator_of_value(request, key)? } else { None };
         let PreparedWrite { value, expires_ms, superseded, apply, receipt, began, write_hash } =
             self.prepare_write(now, request, keyspace, key, update, known);

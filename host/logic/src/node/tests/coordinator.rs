@@ -372,7 +372,7 @@ fn a_read_of_a_conflict_fails_until_the_resolver_works_again() {
     };
     for broken in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short] {
         solo.rules = broken;
-        assert!(matches!(ask(&mut solo), Err(OpError::NoVerdict { is_quarantined: false, .. })));
+        assert!(matches!(ask(&mut solo), Some(Err(OpError::NoVerdict { is_quarantined: false, .. }))));
     }
     solo.rules = FakeResolver::Work;
     assert_eq!(values(ask(&mut solo)), [Some(Bytes::from_static(b"new"))]);

@@ -2,7 +2,7 @@
 
 use super::backups::{cluster, put, run};
 use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
-use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, Keyspace, LEVEL, State};
+use crate::cluster::{Addresses, BootIds, ChangeRequest, DEDUP_EPOCH_LEVEL, Entry, Keyspace, LEVEL, State};
 use crate::coordinator::retry::uuid_v7;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::{Epoch, Key, NodeId};
@@ -15,7 +15,7 @@ use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::job::{ApplyAction, Job, Outcome};
-use crate::protocol::message::{DEDUP_EPOCH_LEVEL, Message, ReadOutcome, Tag, WriteOutcome};
+use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::protocol::timing::DiskDelay;

@@ -31,6 +31,8 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
             warnings.push(Code::PluginRounds.warn(text, "mks plugin build"));
         }
     }
+    let lacks_order = |keyspace: &&Keyspace| keyspace.lacks_order(handle.plugins.resolvers());
+    warnings.extend(state.keyspaces.values().filter(lacks_order).map(order_warning));
     if view.sync.drifting > 0 {
         let text = format!(
             "PLUGIN_DRIFT: {} partitions could not be compared with another owner, because it resolves conflicts with \
@@ -59,10 +61,21 @@ pub fn disputed(state: &State, key: &Key) -> Option<String> {
     ))
 }
 
+fn order_warning(keyspace: &Keyspace) -> Warning {
+    let Keyspace { name, resolver, .. } = keyspace;
+    let text = format!(
+        "keyspace {name:?} refuses operations, because its data type {resolver} needs a linearizable keyspace. Copy its \
+         values to one, move your programs there, and drop it"
+    );
+    Code::NotLinearizable.warn(text, keyspace.commands_for_order())
+}
+
 fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
     let meanwhile = match role {
         _ if keyspaces.is_empty() => "no keyspace uses it".to_owned(),
-        Role::Resolver | Role::WriteMerger => format!("until then, these keyspaces keep all versions: {keyspaces}"),
+        Role::Resolver | Role::WriteMerger => {
+            format!("until then, reads of keys with a conflict fail in these keyspaces: {keyspaces}")
+        }
         Role::ReadMerger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
         Role::DataType | Role::DocumentType => {
             format!("until then, operations and queries fail in these keyspaces: {keyspaces}")

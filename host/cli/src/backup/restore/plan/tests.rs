@@ -48,11 +48,31 @@ fn n_and_the_quorums_are_fitted_to_the_regions() {
     assert_eq!([of(3, None), of(2, None), of(1, None)], [Ok([3, 2, 2]), Ok([4, 2, 2]), Ok([5, 1, 1])]);
     assert_eq!(of(3, Some(6)), Ok([6, 2, 2]));
     assert!(of(3, Some(4)).unwrap_err().contains("a multiple of 3"));
-    let (mut stored, mut remarks) = (orders(), Vec::new());
-    (stored.definition.n, stored.definition.r, stored.definition.w) = (4, 2, 2);
-    let cluster = ClusterSnapshot { owners_max: 5, ..ClusterSnapshot::default() };
-    assert!(step(&cluster, 1, (&stored, None), &Choices::default(), &mut remarks).is_ok());
-    assert!(remarks.concat().contains("keeps r = 2 and w = 2 of 4 owners"), "{remarks:?}");
+}
+
+/// Plans the creation of a keyspace with this N, R and W in a cluster without regions. Returns them as the cluster
+/// will have them, and as the request names them.
+fn created(copies: (u8, u8, u8), owners_max: u32) -> ([u32; 3], [Option<u32>; 3]) {
+    let mut stored = orders();
+    (stored.definition.n, stored.definition.r, stored.definition.w) = copies;
+    let cluster = ClusterSnapshot { owners_max, ..ClusterSnapshot::default() };
+    let step = step(&cluster, 1, (&stored, None), &Choices::default(), &mut Vec::new()).ok().unwrap();
+    let (planned, asked) = (&step.definition, step.requested_definition());
+    ([planned.n(), planned.r(), planned.w()], [asked.n, asked.r, asked.w])
+}
+
+#[test]
+fn up_to_three_copies_follow_the_cluster() {
+    assert_eq!(created((1, 1, 1), 5), ([3, 2, 2], [None; 3]));
+    assert_eq!(created((3, 2, 2), 1), ([1, 1, 1], [None; 3]));
+    assert_eq!(created((3, 1, 3), 3), ([3, 1, 3], [None, Some(1), Some(3)]));
+}
+
+#[test]
+fn the_majorities_of_one_region_become_those_of_all_owners() {
+    assert_eq!(created((6, 2, 2), 6).0, [6, 4, 4]);
+    assert_eq!(created((4, 2, 2), 5).0, [4, 3, 3]);
+    assert_eq!(created((4, 1, 1), 5).0, [4, 1, 1], "a cache keeps its quorums");
 }
 
 #[test]
@@ -64,6 +84,24 @@ fn an_existing_keyspace_keeps_its_settings_and_must_be_of_the_same_kind() {
     assert!((copies, action) == ([6, 1, 5], "fill") && remark.contains("keeps its settings (n 6, "), "{remark}");
     let error = of(KeyspaceDefinition { linearizable: Some(true), ..known }).unwrap_err();
     assert!(error.contains("is linearizable with lww, but in the backup it is plain with lww"), "{error}");
+}
+
+#[test]
+fn a_stock_that_was_not_linearizable_becomes_so() {
+    let (mut stored, mut remarks) = (orders(), Vec::new());
+    let definition = &mut stored.definition;
+    (definition.resolver, definition.kind, definition.role) =
+        ("stock".into(), StoredKind::Causal, StoredRole::DataType);
+    definition.durability = StoredDurability::Os;
+    let mut cluster = ClusterSnapshot { owners_max: 5, ..ClusterSnapshot::default() };
+    let new = step(&cluster, 1, (&stored, None), &Choices::default(), &mut remarks).ok().unwrap().definition;
+    assert!(new.linearizable() && !new.causal(), "{new:?}");
+    assert_eq!((new.r(), new.w(), new.durability()), (3, 3, Durability::Sync));
+    assert_eq!(remarks, ["keyspace orders becomes linearizable, as stock needs that"]);
+
+    cluster.keyspaces.push(new.clone());
+    let again = step(&cluster, 1, (&stored, None), &Choices::default(), &mut remarks).ok().unwrap();
+    assert_eq!((again.action().0, again.definition), ("fill", new));
 }
 
 #[test]
