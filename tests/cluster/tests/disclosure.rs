@@ -72,3 +72,11 @@ fn a_validator_tells_a_writer_only_about_the_value_that_it_has_sent() {
     let put = told(&cluster, r#"put a '{"town": "x"}' -k people"#);
     assert!(put.contains("/town") && !put.contains("diagnosis"), "{put}");
 }
+
+#[test]
+fn a_mistyped_plugin_reveals_no_installed_one() {
+    let cluster = secured("admin:own");
+    installs(&cluster, &format!("admin keyspace create people {SCHEMA}"));
+    let refused = told(&cluster, "keyspace create own --validator json-shema");
+    assert!(refused.contains("mks plugin list") && !refused.contains("json-schema@"), "{refused}");
+}

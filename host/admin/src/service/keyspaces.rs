@@ -263,9 +263,10 @@ fn find_plugin(handle: &Handle, name: &str, purpose: Purpose) -> Result<(String,
             "{name} needs parameters. Add them with --param, or name a version from `mks plugin list` that has them"
         )
     } else {
-        let installed = installed().map(|(_, plugin)| plugin.full_name());
-        let names: Vec<_> = builtin().map(|(name, ..)| name.clone()).chain(installed).chain(unbound()).collect();
-        format!("there is no {} named {name:?}; this cluster has {}", purpose.name(), names.join(", "))
+        // The admin of a keyspace may lack the right to list the installed plugins.
+        let names: Vec<_> = builtin().map(|(name, ..)| name.clone()).chain(unbound()).collect();
+        let (purpose, names) = (purpose.name(), names.join(", "));
+        format!("there is no {purpose} named {name:?}. Built in are {names}; `mks plugin list` shows the others")
     };
     Err(Fault::new(Reason::UnknownResolver, message))
 }
