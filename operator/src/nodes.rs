@@ -143,7 +143,12 @@ async fn lacks_monitor(client: &Client) -> Result<bool, Error> {
 
 pub(crate) async fn add_monitor(client: &Client) -> Result<(), Error> {
     let role = v1::RoleGrants { role: MONITOR.into(), grants: vec!["observe".into()] };
-    let user = v1::UserSettings { name: MONITOR.into(), add_roles: vec![MONITOR.into()], ..Default::default() };
+    let user = v1::UserSettings {
+        reuse_name: true,
+        name: MONITOR.into(),
+        add_roles: vec![MONITOR.into()],
+        ..Default::default()
+    };
     for change in [Change::Grant(role), Change::AddUser(user)] {
         let send = |mut access: Access| {
             let request = v1::ChangeAccessRequest { change: Some(change.clone()) };

@@ -67,7 +67,10 @@ impl AccessService {
                 self.handle.security.check_mode(mode)?;
                 AccessChange::Mode(mode)
             }
-            Change::AddUser(settings) => AccessChange::AddUser(self.user_change(settings).await?),
+            Change::AddUser(settings) => {
+                self.check_name_is_new(&settings)?;
+                AccessChange::AddUser(self.user_change(settings).await?)
+            }
             Change::AlterUser(settings) => AccessChange::AlterUser(self.user_change(settings).await?),
             Change::RemoveUser(name) => AccessChange::RemoveUser(name),
             Change::Grant(RoleGrants { role, grants }) => AccessChange::Grant(role, parse_grants(&grants)?),
@@ -78,6 +81,17 @@ impl AccessService {
             Change::RestoreKey(id) => AccessChange::RestoreKey(key(id)?),
         };
         Ok((change, None))
+    }
+
+    /// A certificate names only its user, so it would give its holder the rights of a later user of that name.
+    fn check_name_is_new(&self, UserSettings { name, reuse_name, .. }: &UserSettings) -> Result<(), Fault> {
+        if *reuse_name || !self.handle.epoch_log.watch().borrow().access_history.has_removed(name) {
+            return Ok(());
+        }
+        Err(Fault::invalid(format!(
+            "a user named {name:?} was removed, and its certificates would be valid for the new one. Nothing was \
+             changed; choose another name, or revoke them with `mks cert revoke` and add --reuse-name"
+        )))
     }
 
     async fn user_change(&self, settings: UserSettings) -> Result<UserChange, Fault> {

@@ -74,6 +74,15 @@ fn a_validator_tells_a_writer_only_about_the_value_that_it_has_sent() {
 }
 
 #[test]
+fn the_certificate_of_a_removed_user_gets_no_rights_by_accident() {
+    let cluster = secured("read:default");
+    succeeds(&cluster, "admin user remove limited");
+    fails(&cluster, "admin user add limited --role admin", "--reuse-name");
+    assert!(told(&cluster, "user list").contains("UNAUTHENTICATED"));
+    succeeds(&cluster, "admin user add limited --reuse-name");
+}
+
+#[test]
 fn a_mistyped_plugin_reveals_no_installed_one() {
     let cluster = secured("admin:own");
     installs(&cluster, &format!("admin keyspace create people {SCHEMA}"));

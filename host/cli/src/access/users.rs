@@ -15,7 +15,13 @@ use serde_json::{Value, json};
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// Add a user, who can authenticate with a certificate, an API token or a password
-    Add(UserArgs),
+    Add {
+        #[command(flatten)]
+        user: UserArgs,
+        /// Take the name of a removed user. Certificates of that user become valid again, unless you have revoked them
+        #[arg(long)]
+        reuse_name: bool,
+    },
     /// Change a user; options that you leave out keep their value
     Alter(AlterArgs),
     /// Remove a user, and revoke its API tokens
@@ -98,7 +104,9 @@ impl AlterArgs {
 
 pub(super) async fn run(client: &Client, command: UserCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        UserCommand::Add(args) => change(client, Change::AddUser(args.settings(client)?), output).await,
+        UserCommand::Add { user, reuse_name } => {
+            change(client, Change::AddUser(UserSettings { reuse_name, ..user.settings(client)? }), output).await
+        }
         UserCommand::Alter(args @ AlterArgs { consent, .. }) => {
             last_admin::change(client, Change::AlterUser(args.settings(client)?), consent, output).await
         }

@@ -5,9 +5,11 @@
 
 mod grant;
 mod change;
+mod history;
 
 pub use change::{AccessChange, UserChange};
 pub use grant::{Grant, Right, matches_pattern};
+pub use history::AccessHistory;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

@@ -28,7 +28,8 @@ use alloc::format;
 ///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
 ///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`]; [`SECTIONS_LEVEL`];
 ///   [`BACKUP_FORMAT_3_LEVEL`]; [`KEPT_EXPIRY_LEVEL`].
-/// - 9: [`COPIES_RULES_LEVEL`]; [`PEER_REPAIR_LEVEL`]; [`ORDER_LEVEL`]; [`DEDUP_EPOCH_LEVEL`].
+/// - 9: [`COPIES_RULES_LEVEL`]; [`PEER_REPAIR_LEVEL`]; [`ORDER_LEVEL`]; [`DEDUP_EPOCH_LEVEL`];
+///   [`ACCESS_HISTORY_LEVEL`].
 pub const LEVEL: u32 = 9;
 
 /// From this feature level on, the epoch log has a [`super::CopiesRule`] for each new keyspace.
@@ -36,6 +37,9 @@ pub const COPIES_RULES_LEVEL: u32 = 9;
 
 /// From this feature level on, nodes answer `Peer.Repair`, which a change of resolver needs.
 pub const PEER_REPAIR_LEVEL: u32 = 9;
+
+/// From this feature level on, the epoch log has an [`super::access::AccessHistory`].
+pub const ACCESS_HISTORY_LEVEL: u32 = 9;
 
 /// From this feature level on, nodes honour a data type's declaration that its keyspaces must be linearizable.
 pub const ORDER_LEVEL: u32 = 9;

@@ -33,7 +33,7 @@ fn found() -> Entry {
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
     let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
     let of_level_8 = (erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers);
-    let later = postcard::to_allocvec(&(of_level_8, &state.copies_rules)).unwrap();
+    let later = postcard::to_allocvec(&(of_level_8, &state.copies_rules, &state.access_history)).unwrap();
     postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 

@@ -3,7 +3,9 @@
 
 use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
-use crate::cluster::{ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State, TOKEN_EVICTION_LEVEL};
+use crate::cluster::{
+    ACCESS_HISTORY_LEVEL, ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State, TOKEN_EVICTION_LEVEL,
+};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -97,6 +99,9 @@ impl State {
             let user = own.filter(|user| next.tokens_of(user) > OWN_TOKENS_MAX);
             let expired = next.first_expired(user, at_ms).ok_or(refusal)?;
             next.tokens.remove(&expired);
+        }
+        if self.level >= ACCESS_HISTORY_LEVEL {
+            self.access_history.record(&mut next, change, (!administers).then_some(author));
         }
         self.access = next;
         Ok(Applied::Done)

@@ -1,7 +1,7 @@
 //! Tests of users, roles and tokens. The simulator also checks random sequences of such changes against a model.
 
 use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, Right, UserChange};
-use crate::cluster::{ACCESS_LEVEL, Entry, OWN_ACCOUNT_LEVEL, Refusal, State};
+use crate::cluster::{ACCESS_LEVEL, Entry, LEVEL, OWN_ACCOUNT_LEVEL, Refusal, State};
 use std::collections::BTreeSet;
 
 fn set<T: Ord + core::str::FromStr<Err: core::fmt::Debug>>(words: &str) -> BTreeSet<T> {
@@ -205,4 +205,31 @@ fn expired_tokens_give_way_at_a_limit_and_only_there() {
     assert_eq!((1..=16).map(|id| add(id, 1_005).unwrap().len()).max(), Some(17));
     assert!(matches!(add(17, 1_000), Err(Refusal::Invalid(text)) if text.contains("16 tokens")));
     assert_eq!(add(17, 1_005), Ok((2..=17).chain([100]).collect()));
+}
+
+#[test]
+fn own_tokens_end_with_the_password_or_the_certificate_that_created_them() {
+    let mut state = State { level: LEVEL, ..granting("read:*") };
+    let login = Credential::Login { user: "ada".into(), version: state.access.users["ada"].version };
+    for (id, author) in [(1, login), (2, ada()), (3, Credential::Root)] {
+        let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1 };
+        state.apply(&Entry::Access { author, change: Box::new(Change::AddToken(id, token)) }).unwrap();
+    }
+    let mut tokens_after = |next| {
+        change(&mut state, next).unwrap();
+        Vec::from_iter(state.access.tokens.keys().copied())
+    };
+    assert_eq!(tokens_after(Change::AlterUser(UserChange { disabled: Some(true), ..user("ada", "") })), [1, 2, 3]);
+    assert_eq!(tokens_after(Change::RevokeKey(8)), [1, 2, 3]);
+    assert_eq!(tokens_after(Change::AlterUser(UserChange { password: Some(None), ..user("ada", "") })), [2, 3]);
+    assert_eq!(tokens_after(Change::RevokeKey(7)), [3]);
+}
+
+#[test]
+fn the_name_of_a_removed_user_is_known_until_it_is_used_again() {
+    let mut state = State { level: LEVEL, ..granting("read:*") };
+    change(&mut state, Change::RemoveUser("ada".into())).unwrap();
+    assert!(state.access_history.has_removed("ada") && !state.access_history.has_removed("bob"));
+    change(&mut state, Change::AddUser(user("ada", ""))).unwrap();
+    assert!(!state.access_history.has_removed("ada"));
 }

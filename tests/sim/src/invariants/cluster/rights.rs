@@ -8,8 +8,8 @@ use crate::clients::operators::{IDS, USERS};
 use crate::fault::Fault;
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
-use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, Credential, Right};
+use mks_logic::cluster::{ACCESS_HISTORY_LEVEL, Entry};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
@@ -79,6 +79,20 @@ impl Model {
         }
     }
 
+    /// Ends the tokens that a user has created without the right `users`, when their certificate is revoked.
+    fn track_authors(&mut self, own_author: Option<&Credential>, change: &AccessChange) {
+        match (own_author, change) {
+            (Some(Credential::Certificate { key, .. }), AccessChange::AddToken(id, _)) => {
+                self.set(&format!("key {key}"), "has created", format!("token {id}"), true);
+            }
+            (_, AccessChange::RevokeKey(key)) => {
+                let tokens = Vec::from_iter(self.objects(&format!("key {key}"), "has created").map(str::to_owned));
+                tokens.iter().for_each(|token| self.forget(token));
+            }
+            _ => {}
+        }
+    }
+
     /// Whether `change` only concerns the account of `author`, whose credential must be a valid certificate or token.
     fn is_own(&self, author: &Credential, change: &AccessChange) -> bool {
         let owner = |id| self.objects(&format!("token {id}"), "belongs to").next().map(str::to_owned);
@@ -129,11 +143,15 @@ impl Rights {
             if let Entry::Access { author, change } = entry
                 && state.access.revision > self.revision
             {
-                if !model.allows(author, &["users"]) && !model.is_own(author, change) {
+                let administers = model.allows(author, &["users"]);
+                if !administers && !model.is_own(author, change) {
                     return Err(format!("the log accepted a change of {author:?}, who had no right to it: {change}"));
                 }
                 self.revision += 1;
                 model.apply(change, self.revision);
+                if state.level >= ACCESS_HISTORY_LEVEL {
+                    model.track_authors((!administers).then_some(author), change);
+                }
                 self.logins.extend(state.access.users.iter().map(|(name, user)| (name.clone(), user.version)));
             }
             self.models.push(model);

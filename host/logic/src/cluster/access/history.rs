@@ -1,0 +1,50 @@
+//! What access control remembers of earlier changes, so that no credential outlives the one that an operator has ended.
+
+use super::{Access, AccessChange, Credential, UserChange};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
+use serde::{Deserialize, Serialize};
+
+/// How many names of removed users are kept.
+const REMOVED_USERS_MAX: usize = 1_024;
+
+/// It is no part of [`Access`], whose format backups have.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct AccessHistory {
+    /// For each API token that its own user has created without the right `users`, the credential that did so.
+    token_authors: BTreeMap<u64, Credential>,
+    /// The latest comes first.
+    removed_users: VecDeque<String>,
+}
+
+impl AccessHistory {
+    /// Whether a user of this name was removed. That user's certificates would be valid for a new one.
+    #[must_use]
+    pub fn has_removed(&self, user: &str) -> bool {
+        self.removed_users.iter().any(|removed| removed == user)
+    }
+
+    /// Records a change that has led to `access`. `own_author` is its author, if that lacks the right `users`.
+    ///
+    /// A new password or a revoked certificate also ends the tokens that were created with it, as a thief may hold them.
+    pub(super) fn record(&mut self, access: &mut Access, change: &AccessChange, own_author: Option<&Credential>) {
+        let is_ended = |author: &Credential| match (author, change) {
+            (Credential::Login { user, .. }, AccessChange::AlterUser(UserChange { name, password, .. })) => {
+                user == name && password.is_some()
+            }
+            (Credential::Certificate { key, .. }, AccessChange::RevokeKey(revoked)) => key == revoked,
+            _ => false,
+        };
+        access.tokens.retain(|id, _| !self.token_authors.get(id).is_some_and(is_ended));
+        self.token_authors.retain(|id, _| access.tokens.contains_key(id));
+        self.removed_users.retain(|name| !access.users.contains_key(name));
+        match change {
+            AccessChange::AddToken(id, _) => self.token_authors.extend(own_author.map(|author| (*id, author.clone()))),
+            AccessChange::RemoveUser(name) => {
+                self.removed_users.push_front(name.clone());
+                self.removed_users.truncate(REMOVED_USERS_MAX);
+            }
+            _ => {}
+        }
+    }
+}
