@@ -65,13 +65,15 @@ async fn a_counter_is_deleted_expires_and_moves_through_an_export() {
     hits("counter add page 2 --ttl 7d");
     hits(delete);
     assert_eq!(hits("counter get page"), "2", "the value starts empty, and the retry deletes nothing");
-    let exported = json(&hits("export"));
+    let unchosen = mks(&cluster, "export --keyspace hits");
+    assert!(unchosen.status == 2 && unchosen.stdout.is_empty() && unchosen.stderr.contains("--states"), "{unchosen:?}");
+    let exported = json(&hits("export --values"));
     assert!(exported["value"] == "2" && exported["expires_ms"].is_u64(), "{exported}");
     for format in ["jsonl", "csv"] {
         let file = cluster.path(&format!("hits.{format}")).display().to_string();
         hits(&format!("export {file} --states"));
         ok(&cluster, &format!("import {file} --keyspace {format}"));
-        assert_eq!(json(&ok(&cluster, &format!("export --keyspace {format}"))), exported);
+        assert_eq!(json(&ok(&cluster, &format!("export --values --keyspace {format}"))), exported);
         for other in ["tags", "default"] {
             let refused = mks(&cluster, &format!("import {file} --keyspace {other}"));
             assert!(refused.status == 1 && refused.stderr.contains("--datatype pn-counter"), "{refused:?}");

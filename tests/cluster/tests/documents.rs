@@ -128,7 +128,8 @@ async fn no_document_is_lost_by_a_misread() {
 
     for file in ["totals.jsonl", "totals.csv"] {
         let exported = shell.run(&format!("mks export {file} --fields /total -k orders"));
-        let imported = shell.run(&format!("mks import {file} --dry-run -k orders"));
+        shell.fails(&format!("mks import {file} -k orders"), 2, &["0 keys were written", "--partial"]);
+        let imported = shell.run(&format!("mks import {file} --partial --dry-run -k orders"));
         assert!([&exported, &imported].iter().all(|run| run.stderr.contains("only some fields")), "{imported:?}");
     }
 }

@@ -67,9 +67,12 @@ pub(super) struct ExportArgs {
     #[arg(long, default_value_t = 4, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=64))]
     segments: u32,
-    /// Of a data type, export the stored states, which can be imported, instead of the readable values
+    /// Of a data type, export the stored states, which can be imported
     #[arg(long)]
     states: bool,
+    /// Of a data type, export the readable values. Only a data type that takes puts can import them
+    #[arg(long, conflicts_with = "states")]
+    values: bool,
     /// Continue an export that was interrupted, with the segments that it had
     #[arg(long)]
     resume: bool,
@@ -238,6 +241,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     // A segment has at least one partition.
     let args = &ExportArgs { segments: partitions.map_or(args.segments, |all| all.min(args.segments)), ..args.clone() };
     let known_type = data_type.as_ref().ok().cloned().flatten();
+    check_form_is_chosen(args, known_type.as_deref())?;
     let mut target = ExportWriter::open(args, if args.states { data_type? } else { None })?;
     begin(&mut target, args, known_type.as_deref(), output)?;
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
@@ -271,6 +275,17 @@ fn check_file_is_no_keyspace<'a>(args: &ExportArgs, mut names: impl Iterator<Ite
     )))
 }
 
+/// Refuses to guess between states and values, where only the states can bring a keyspace back.
+fn check_form_is_chosen(args: &ExportArgs, data_type: Option<&str>) -> Result<(), Failure> {
+    let is_chosen = args.states || args.values || args.resume;
+    let Some(data_type) = data_type.filter(|data_type| !is_chosen && !has_documents(data_type)) else { return Ok(()) };
+    Err(Failure::Usage(format!(
+        "keyspace {:?} has the data type {data_type}. Nothing was written; add --states for a file that can be \
+         imported, or --values for one that people can read",
+        args.keyspace
+    )))
+}
+
 /// Whether a built-in data type takes puts.
 fn has_documents(data_type: &str) -> bool {
     BUILTINS.data_types.iter().any(|builtin| builtin.name == data_type && mks_sandbox::exports_documents(builtin.bytes))
@@ -278,15 +293,10 @@ fn has_documents(data_type: &str) -> bool {
 
 /// Writes the first checkpoint and the header.
 fn begin(target: &mut ExportWriter, args: &ExportArgs, data_type: Option<&str>, output: &Output) -> anyhow::Result<()> {
-    let (is_typed, has_documents) = (data_type.is_some(), data_type.is_some_and(has_documents));
     if target.saved.is_partial {
         output.remark("this export has only some fields of each value, so it can't bring the values back");
-    } else if is_typed && !has_documents && target.saved.data_type.is_none() {
-        output.remark(
-            "only a data type that takes puts can import these readable values. For others, export with --states",
-        );
     }
-    if args.states && !is_typed {
+    if args.states && data_type.is_none() {
         output.remark("--states changes nothing, because the keyspace has no data type");
     }
     target.save(args)?;
@@ -336,6 +346,7 @@ async fn export_manifest(
     check_file_is_no_keyspace(args, manifest.keyspaces.iter().map(|stored| stored.definition.name.as_str()))?;
     let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
     let items = BackupItems::new(repository, manifest, &args.keyspace, keys, args.states)?;
+    check_form_is_chosen(args, items.data_type().as_deref())?;
     let mut target = ExportWriter::open(args, items.data_type().filter(|_| args.states))?;
     begin(&mut target, args, items.data_type().as_deref(), output)?;
     let copied = copy_backup(&items, &mut target, output).await.and_then(|damaged| {

@@ -78,6 +78,9 @@ pub(super) struct ImportArgs {
     /// Write lines that can't be read, or that a validator refuses, to this file, and import the others
     #[arg(long, value_name = "FILE")]
     skip_bad: Option<PathBuf>,
+    /// Accept an export of only some fields. Each of its items replaces the whole value of its key
+    #[arg(long)]
+    partial: bool,
     /// Begin with this line, after an import that stopped
     #[arg(long, value_name = "LINE", default_value_t = 1)]
     from_line: u64,
@@ -268,6 +271,14 @@ impl Import<'_> {
 
     async fn write(&mut self, line: u64, text: Vec<u8>, content: EntryContent) -> Result<(), Failure> {
         let EntryContent { items, unused, data_type, warnings } = content;
+        if warnings.contains(&PARTIAL_VALUES) && !self.args.partial {
+            self.sender.finish().await?;
+            return Err(Failure::Usage(format!(
+                "line {line} is from an export of only some fields, and would replace the whole value of its key. {} \
+                 keys were written; add --partial to import such lines",
+                self.sender.tally.written
+            )));
+        }
         if data_type != self.sender.data_type {
             self.switch_to(line, data_type).await?;
         }
@@ -384,6 +395,9 @@ impl Import<'_> {
                     "correct them and import that file"
                 };
                 output.remark(&format!("the bad lines are in {}; {advice}", path.display()));
+            }
+            if self.warnings.contains(objects::INCOMPLETE) {
+                return Err(Failure::Incomplete("the file lacks keys of its source".to_owned()));
             }
             return Ok(());
         }

@@ -5,7 +5,8 @@ use super::text::{Raw, Text};
 use super::{EntryContent, InputEntry, consul, dynamodb, etcd, fields, json};
 use crate::format::json_lines::Splitter;
 
-const INCOMPLETE: &str = "the file says that its source has more keys. Export and import the further pages too";
+pub(super) const INCOMPLETE: &str =
+    "the file says that its source has more keys. Export and import the further pages too";
 
 /// The objects of a file.
 pub(super) struct Objects {

@@ -63,14 +63,15 @@ async fn an_undo_restores_siblings_data_types_linearizable_keys_and_sort_keys() 
     let context = format!("--context {}", shell.json("get k --keyspace carts")["context"]);
     for (name, delete_options) in [("carts", context.as_str()), ("hits", ""), ("locks", "")] {
         let keyspace = format!("--keyspace {name}");
-        let (old, undo) = (shell.export(&keyspace), format!("restore monday $REPO {keyspace} --key k --missing"));
+        let export = || shell.export(&format!("{keyspace} --values"));
+        let (old, undo) = (export(), format!("restore monday $REPO {keyspace} --key k --missing"));
         shell.succeeds(&format!("mks del k {keyspace} {delete_options}"));
         assert_eq!(
             [counts(&shell.json(&undo)), counts(&shell.json(&undo))],
             [[1, 0, 0, 0], [0, 0, 1, 0]],
             "{keyspace}"
         );
-        assert_eq!(shell.export(&keyspace), old);
+        assert_eq!(export(), old);
     }
     shell
         .succeeds("mks del k --sort 2025-12; mks del k --sort 2026-01; mks restore monday $REPO --key k --prefix 2026");

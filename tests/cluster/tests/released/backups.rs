@@ -45,7 +45,7 @@ fn answer(cluster: &Cluster, arguments: &str) -> Value {
 /// The sorted lines of `mks export OPTIONS` for each of the `keyspaces`.
 fn exports(cluster: &Cluster, keyspaces: &[String], options: &str) -> Value {
     let export = |name: &String| {
-        let command = format!("mks export --keyspace {name} {options} >export 2>stderr || {{ cat stderr; false; }}");
+        let command = format!("mks export --values -k {name} {options} >export 2>stderr || {{ cat stderr; false; }}");
         let lines = succeeds(cluster, &format!("{command}; LC_ALL=C sort export"));
         (name.clone(), lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect::<Value>())
     };

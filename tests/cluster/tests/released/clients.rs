@@ -109,7 +109,7 @@ fn assert_tokens_continue(cluster: &Cluster) {
 fn assert_exports_are_imported(cluster: &Cluster) {
     let admin = |commands: &str| succeeds(cluster, &format!("{AS_ADMIN}; {commands}"));
     let content = |keyspace: &str| {
-        let lines = admin(&format!("mks export --keyspace {keyspace} 2>/dev/null | sort"));
+        let lines = admin(&format!("mks export --values --keyspace {keyspace} 2>/dev/null | sort"));
         let lines = lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         // An import is a new write.
         lines.map(|mut line| (line.as_object_mut().unwrap().remove("written"), line).1).collect::<Vec<_>>()
