@@ -46,6 +46,15 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Whether a data directory belongs to a cluster.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub fn has_cluster(store: &dyn Store) -> Result<bool, StoreError> {
+        let Some(bytes) = store.get(Table::Meta, KEY)? else { return Ok(false) };
+        Ok(decode::<Self>("identity", &bytes)?.cluster != 0)
+    }
+
     /// Stores the data directory's identity (its node and its cluster), and syncs the store to disk.
     pub(super) fn save(&self, store: &dyn Store) -> Result<(), StoreError> {
         save(store, "identity", KEY, self)

@@ -61,6 +61,22 @@ pub fn open(
     Ok((sender, receiver))
 }
 
+/// Waits for gossip of any cluster, and returns its sender.
+///
+/// # Errors
+/// If the socket can't be shared, or fails.
+pub async fn overhear(socket: &StdUdpSocket) -> io::Result<(NodeId, SocketAddr)> {
+    socket.set_nonblocking(true)?;
+    let socket = UdpSocket::from_std(socket.try_clone()?)?;
+    let mut datagram = [0; ENCRYPTED_BYTES_MAX];
+    loop {
+        let (length, address) = socket.recv_from(&mut datagram).await?;
+        if let Some(sender) = crypto::claimed_sender(&datagram[..length]) {
+            return Ok((sender, address));
+        }
+    }
+}
+
 /// The sending half of the gossip socket.
 pub struct GossipSender {
     /// A standard library socket, which can send immediately. A tokio socket can't send until tokio has seen the socket

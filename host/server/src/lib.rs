@@ -11,6 +11,7 @@ pub mod log;
 mod memory;
 mod ending;
 mod storage;
+mod founding;
 mod rebuild;
 pub mod grpc;
 mod front;
@@ -207,6 +208,7 @@ impl StartingNode {
         let peer = Arc::new(bind("other nodes", listen.peer).await?);
         let peer_address = peer.local_addr()?;
         let gossip = UdpSocket::bind(peer_address).map_err(|error| bind_error("gossip (UDP)", peer_address, error))?;
+        founding::check_is_unexpected(&config, &*opened.store, &gossip).await?;
         let addresses = listen.advertised(client_address, peer_address, http_address);
         lifecycle.set_opened(opened.clone());
         if salvage.is_some() {

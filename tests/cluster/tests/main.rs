@@ -34,6 +34,7 @@ mod failover;
 mod failures;
 mod measure;
 mod flags;
+mod founding;
 mod floods;
 mod forming;
 mod full_disk;
