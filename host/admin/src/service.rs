@@ -9,7 +9,6 @@ mod resolvers;
 mod copies;
 mod shadows;
 mod plugins;
-mod plugin_logs;
 mod scrub;
 mod space;
 mod store;

@@ -1,6 +1,6 @@
 //! Keeps a node that began alone from creating a second cluster once it has lost its disk.
 //!
-//! Such a node has no addresses in `cluster.join` that it could ask. But the members of its cluster still try to reach it.
+//! Such a node has no addresses in `cluster.join` that it could ask. But its members still try to reach it.
 
 use anyhow::{Context as _, bail};
 use mks_epoch_log::Identity;

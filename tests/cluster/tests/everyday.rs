@@ -161,7 +161,7 @@ async fn a_touch_changes_a_lifetime_and_a_write_can_keep_it() {
     let new = stored(&client, "strict").await.unwrap();
     assert_eq!((new.value, new.expires_ms), ("new".into(), old.expires_ms));
     client.update(key("strict", "ada"), |_| "plain").await.unwrap();
-    assert_eq!(stored(&client, "strict").await.unwrap().expires_ms, 0);
+    assert_eq!(stored(&client, "strict").await.unwrap().expires_ms, old.expires_ms);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! The replication factor (N) of a keyspace changes under load without a lost write: by an operator, or with the cluster.
+//! The N of a keyspace changes under load without a lost write: by an operator, or with the cluster.
 
 use crate::rebalancing::{joined, node};
 use crate::security::{fails, succeeds, until_prints};

@@ -50,7 +50,7 @@ impl AdminService {
 
     /// Repairs a keyspace before it gets the resolver of `altered`.
     ///
-    /// If its deletes begin to erase, they do so first. Otherwise the new resolver could overrule one that is under way.
+    /// If its deletes begin to erase, they do so first. Otherwise the new resolver could overrule a running one.
     async fn prepare_resolver(
         &self,
         state: &State,

@@ -1,6 +1,7 @@
 //! Installs, lists, alters and removes the cluster's plugins.
 
 mod binding;
+mod logs;
 
 use super::lifecycle::repeat_if_unconfirmed;
 use super::rights::SignEntry;

@@ -40,7 +40,7 @@ pub(crate) enum RegionCommand {
         #[arg(long)]
         witness: bool,
         /// Copies of a key in each region; only the first region can choose it [default: the largest N of all
-        /// keyspaces]
+        /// keyspaces, and at least 3]
         #[arg(long, value_name = "K", value_parser = clap::value_parser!(u32).range(1..=255))]
         copies: Option<u32>,
         #[command(flatten)]

@@ -22,6 +22,8 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+pub(super) const NEEDS_ORDER: &str = "needs a linearizable keyspace";
+
 /// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
 /// How long `check` measures each call.
@@ -344,7 +346,7 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
             let trims = data_type.trims().then_some("keeps what is written after a delete");
             let documents = data_type.has_documents().then_some("takes puts and gets");
-            let order = data_type.declares_order().then_some(super::report::NEEDS_ORDER);
+            let order = data_type.declares_order().then_some(NEEDS_ORDER);
             [summaries, meaning, trims, documents, order].into_iter().flatten().map(str::to_owned).collect()
         }
         Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),

@@ -1,5 +1,6 @@
 //! Formats the plugins of a cluster as text and as JSON.
 
+use super::check::NEEDS_ORDER;
 use super::shadow_report;
 use crate::ui::output::table;
 use crate::ui::terminal::{readable, shortened};
@@ -13,7 +14,6 @@ use std::fmt::Write as _;
 
 /// The length of the hash prefix in tables.
 const DIGITS_SHOWN: usize = 12;
-pub(super) const NEEDS_ORDER: &str = "needs a linearizable keyspace";
 /// The value of `Plugin.role` for a data type.
 pub(super) const DATA_TYPE: &str = Role::DataType.name();
 const INSPECTOR: &str = Role::Inspector.name();

@@ -61,9 +61,9 @@ pub use membership::guards::rebuilds::{Rebuild, RebuildChange, RebuildScope, Reb
 pub use membership::guards::status::{Duty, NodeStatus};
 pub use membership::guards::witness::{DiskHistory, DiskMark, WITNESS_WAIT_MS, Witness};
 pub use membership::losses::{Loss, Losses};
+pub use membership::plan::regions::RegionDryRun;
 pub use membership::plan::{Load, Plan};
 pub use membership::recovery::Recovery;
-pub use membership::region_plan::RegionDryRun;
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
 pub use membership::tables::Tables;

@@ -50,7 +50,7 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Refuses a user whose files the owner could not open. Root would also run the native code in the owner's plugin cache.
+/// Refuses a user whose files the owner could not open. Root would also run native code from the plugin cache.
 ///
 /// The owner is the user who has opened the directory first. A volume of Kubernetes belongs to root, who shares it with
 /// the user of the pod through a group.

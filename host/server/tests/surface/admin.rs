@@ -89,6 +89,7 @@ async fn the_causal_flag_must_fit_the_resolver_and_can_not_change() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let of = |resolver: &str, causal| KeyspaceDefinition { resolver: Some(resolver.into()), causal, ..named("x") };
+    node.log.edit(|state| state.level = mks_logic::cluster::LEVEL);
     let mut causal = Vec::new();
     for (name, definition) in [
         ("a", of("keep-siblings", None)),

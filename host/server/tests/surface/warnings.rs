@@ -11,7 +11,8 @@ use mks::service::handle::Site;
 use mks::service::view::{NodeView, SlowCause, Slowness};
 use mks_format::warning::Code;
 use mks_logic::cluster::{
-    Copies, Entry, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing,
+    Copies, Entry, KeyspaceMode, LEVEL, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule,
+    Timing,
 };
 use mks_logic::index::digest::{Delta, DigestTable, Digests as _};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -160,6 +161,17 @@ async fn of_rebuilds(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::Rebuilding, Code::RebuildWaits, Code::DataLost, Code::CopiesLowered]).await;
 }
 
+/// Keyspaces as an earlier release has left them. One of the fake node has a single copy.
+async fn of_earlier_keyspaces(seen: &mut Seen) {
+    let node = FakeNode::start().await;
+    node.log.edit(|state| {
+        state.level = LEVEL;
+        let keyspace = state.keyspaces.get_mut(&KeyspaceId(1)).unwrap();
+        (keyspace.resolver, keyspace.role, keyspace.mode) = ("stock".into(), Role::DataType, KeyspaceMode::Causal);
+    });
+    seen.everywhere(&node, &[Code::FewCopies, Code::NotLinearizable]).await;
+}
+
 async fn of_resources(seen: &mut Seen) {
     let site = Arc::new(Site { memory_bytes_max: Some(1 << 20), ..Site::default() });
     let node = FakeNode::start_with(|handle| handle.site = site).await;
@@ -255,6 +267,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     of_disks_and_plugins(&mut seen).await;
     of_regions(&mut seen).await;
     of_rebuilds(&mut seen).await;
+    of_earlier_keyspaces(&mut seen).await;
     of_resources(&mut seen).await;
     of_ceilings(&mut seen).await;
     of_backups(&mut seen).await;

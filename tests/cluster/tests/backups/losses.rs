@@ -19,8 +19,8 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     let planned = shell.succeeds("mks node replace 3 --by 4 --plan");
     assert!(planned.contains("OUTAGE: keyspace \"locks\" loses the majority"), "{planned}");
     let refused = shell.run("mks node replace 3 --by 4 --wait").stderr;
-    let confirmation = refused.find("--planned-in").map(|start| refused[start..].lines().next().unwrap());
-    shell.succeeds(&format!("mks node replace 3 --by 4 --wait {}", confirmation.expect(&refused)));
+    let epoch = refused.split(' ').skip_while(|word| *word != "--planned-in").nth(1).expect(&refused);
+    shell.succeeds(&format!("mks node replace 3 --by 4 --wait --planned-in {epoch}"));
 
     let doctor = || shell.run("mks doctor").text();
     let advice = "restore --at now --from REPOSITORY --keyspace orders --missing";

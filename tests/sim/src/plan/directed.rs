@@ -4,11 +4,14 @@
 //! delays, and where and when faults strike. A large share of the seeds catches the bug, however the logic uses random
 //! numbers.
 
+mod inspectors;
+
 use super::draw::usual_limits;
 use super::{MS, PaxosPlan, Plan, Rule, damage, recovery, regions};
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
+use inspectors::{filtered_watches, filters, validated_hints, validated_registers, validated_take_overs, validators};
 use mks_logic::model::limits::Limits;
 
 /// A fixed sequence of requests and faults. The module `world::scripts` runs it.
@@ -387,7 +390,7 @@ fn copies(seed: u64) -> Plan {
 
 /// The cluster shrinks below three nodes and grows again, and N follows it.
 fn following_copies(seed: u64) -> Plan {
-    scripted(Script::ShrinkAndGrow, Plan { nodes: 3, clients: 8, load_us: 2_500 * MS, ..moves(seed) })
+    scripted(Script::ShrinkAndGrow, Plan { nodes: 3, spares: 2, clients: 8, load_us: 2_500 * MS, ..moves(seed) })
 }
 
 fn operators(seed: u64) -> Plan {
@@ -545,38 +548,6 @@ fn jump_in_round(seed: u64) -> Plan {
 
 fn lone_owners(seed: u64) -> Plan {
     Plan { keys: 1, ..busy(seed, Workload::Counts, &[]) }.with_lone_owners()
-}
-
-/// Nodes hear of a new validator at different times, and forward puts to each other meanwhile.
-fn validators(seed: u64) -> Plan {
-    let plan = busy(seed, Workload::Batches, &[Fault::Validator, Fault::LogLag]);
-    Plan { nodes: 5, think_us: 20 * MS, lasting_us: 80 * MS, ..plan }
-}
-
-/// Hints are the only copies of writes, and wait while the validator changes.
-fn validated_hints(seed: u64) -> Plan {
-    let faults = FaultSet::default().with(Fault::DiskFull).with(Fault::Validator);
-    Plan { faults, ..only_hints(seed) }
-}
-
-fn validated_registers(seed: u64) -> Plan {
-    Plan { paxos: Some(REGISTERS), touches: true, ..busy(seed, Workload::Registers, &[Fault::Validator]) }
-}
-
-/// A proposer's reply is lost, and the next owner knows another validator, which may fail there.
-fn validated_take_overs(seed: u64) -> Plan {
-    let plan = busy(seed, Workload::Registers, &[Fault::Validator, Fault::LogLag, Fault::OneWay, Fault::Resolver]);
-    let plan = Plan { nodes: 4, keys: 12, clients: 16, operations: 800, think_us: 20 * MS, ..plan };
-    Plan { paxos: Some(REGISTERS), every_us: 30 * MS, lasting_us: 80 * MS, ..plan }
-}
-
-/// Filtered reads meet owners that have missed writes. No other read asks for a page.
-fn filters(seed: u64) -> Plan {
-    Plan { filter: Some(2), ..stale_owners(seed) }
-}
-
-fn filtered_watches(seed: u64) -> Plan {
-    Plan { filter: Some(2), keys: 20, ..watches(seed) }
 }
 
 /// A node returns to a disk that has values whose deletes were purged since.

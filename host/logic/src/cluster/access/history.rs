@@ -26,7 +26,7 @@ impl AccessHistory {
 
     /// Records a change that has led to `access`. `own_author` is its author, if that lacks the right `users`.
     ///
-    /// A new password or a revoked certificate also ends the tokens that were created with it, as a thief may hold them.
+    /// The end of a password or a certificate ends the tokens that were created with it, as a thief may hold them.
     pub(super) fn record(&mut self, access: &mut Access, change: &AccessChange, own_author: Option<&Credential>) {
         let is_ended = |author: &Credential| match (author, change) {
             (Credential::Login { user, .. }, AccessChange::AlterUser(UserChange { name, password, .. })) => {

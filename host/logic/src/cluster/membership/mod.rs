@@ -13,6 +13,5 @@ mod formation;
 mod requests;
 pub(super) mod plan;
 pub(super) mod recovery;
-pub(super) mod region_plan;
 pub(super) mod ring_digest;
 pub(super) mod voters;

@@ -1,5 +1,7 @@
 //! Dry runs: computes which partitions a membership or keyspace change would move, before an operator requests it.
 
+pub(in crate::cluster) mod regions;
+
 use super::change::ChangeRequest;
 use super::tables::{Replication, Tables};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};

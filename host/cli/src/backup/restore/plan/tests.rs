@@ -133,6 +133,6 @@ fn quorums_that_do_not_overlap_get_a_remark() {
         assert!(step(&cluster, 1, (&stored, None), &Choices::default(), &mut remarks).is_ok());
         remarks.concat().contains("a read may miss a write")
     };
-    assert_eq!([has_remark(0, 3, 1, 1), has_remark(0, 6, 2, 2), has_remark(3, 3, 1, 1)], [true; 3]);
+    assert_eq!([has_remark(0, 3, 1, 1), has_remark(0, 6, 2, 1), has_remark(3, 3, 1, 1)], [true; 3]);
     assert_eq!([has_remark(0, 3, 2, 2), has_remark(3, 6, 2, 2)], [false; 2]);
 }

@@ -1,8 +1,8 @@
 //! Dry runs of requests for regions: what would move, and which keyspaces would lose their data.
 
-use super::plan::Plan;
-use super::regions::RegionChange;
-use super::tables::Replication;
+use super::Plan;
+use crate::cluster::membership::regions::RegionChange;
+use crate::cluster::membership::tables::Replication;
 use crate::cluster::ring::{Move, Ring};
 use crate::cluster::{Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, RegionId};

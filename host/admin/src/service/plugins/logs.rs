@@ -1,7 +1,7 @@
 //! Builds the response to `Admin.PluginLogs` from the logs of all members.
 
-use super::AdminService;
-use super::plugins::find_plugin;
+use super::find_plugin;
+use crate::service::AdminService;
 use futures_util::future::join_all;
 use mks::security::{Action, Caller};
 use mks_format::fault::{Fault, Reason};
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 const LINES_MAX: usize = 3_000;
 
 impl AdminService {
-    pub(super) async fn logs_of(&self, plugin: &str, caller: &Caller) -> Result<PluginLogsResponse, Fault> {
+    pub(in crate::service) async fn logs_of(&self, plugin: &str, caller: &Caller) -> Result<PluginLogsResponse, Fault> {
         let state = self.state();
         if state.plugin(plugin).is_none() && self.handle.builtin.iter().any(|(name, ..)| name == plugin) {
             let message = format!("{plugin} is built in, and has no log; `mks plugin list` shows the uploaded plugins");
