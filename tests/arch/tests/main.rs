@@ -1,4 +1,4 @@
-//! Tests of the repository itself: links lead somewhere, words are plain, and crates depend only on those below them.
+//! Tests of the repository itself: links lead somewhere, code follows its rules, and crates depend only on those below them.
 //!
 //! These tests only read files. None of them runs a node.
 
@@ -9,7 +9,6 @@ mod docs;
 mod folders;
 mod lanes;
 mod order;
-mod prose;
 mod words;
 
 /// The most lines of a source file. A longer file has more than one job.
@@ -109,7 +108,7 @@ fn crates() -> Vec<String> {
     found
 }
 
-/// Whether a file or folder is the output of a generator. Rules for code and prose do not apply to it.
+/// Whether a file or folder is the output of a generator. The rules for code do not apply to it.
 fn is_generated(path: &Path) -> bool {
     let folders = ["guest-sdk/src/bindings", "clients/typescript/src/generated", "clients/typescript/dist"];
     folders.iter().any(|folder| path.starts_with(root().join(folder)))

@@ -67,12 +67,12 @@ const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX
 /// Kinds of files that people wrote.
 const WRITTEN: [&str; 11] = ["rs", "toml", "md", "proto", "wit", "py", "js", "ts", "sh", "c", "h"];
 
-pub(crate) fn is_one_of(path: &Path, kinds: &[&str]) -> bool {
+fn is_one_of(path: &Path, kinds: &[&str]) -> bool {
     path.extension().is_some_and(|kind| kinds.iter().any(|known| kind == *known))
 }
 
 /// Files that people wrote, below `directory`.
-pub(crate) fn written(directory: &Path, into: &mut Vec<PathBuf>) {
+fn written(directory: &Path, into: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         if path.is_dir() {
