@@ -25,20 +25,20 @@ pub enum Excuse {
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
 const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
-    (Excuse::Sloppy, "sloppy", "may be missing until their hints are delivered"),
-    (Excuse::Unsynced, "unsynced", "may lose a write if a machine that counted towards W loses power"),
-    (Excuse::RetryAsNewWrite, "retry as a new write", "Otherwise the retry is a new write"),
+    (Excuse::Sloppy, "sloppy", "may miss a sloppy write until hinted handoff has delivered it"),
+    (Excuse::Unsynced, "unsynced", "may be lost if a machine that counted towards W loses power"),
+    (Excuse::RetryAsNewWrite, "retry as a new write", "Any other node treats the retry as a new write"),
     (Excuse::NewTimestamp, "new timestamp", "its retry may get a new timestamp"),
-    (Excuse::Purged, "purged", "leaves no trace once it is purged"),
+    (Excuse::Purged, "purged", "the cluster keeps no record of that key"),
     (Excuse::DamagedCopy, "damaged copy", "one disk is lost or damaged"),
-    (Excuse::Paused, "paused", "A paused node answers after its deadline"),
+    (Excuse::Paused, "paused", "is paused may answer after the request's deadline"),
     (Excuse::TwoClocksAhead, "two clocks ahead", "If two clocks are far ahead"),
-    (Excuse::OtherRegion, "other region", "Otherwise it sees the write once that has arrived."),
-    (Excuse::LostRegion, "lost region", "A lost region takes along"),
+    (Excuse::OtherRegion, "other region", "only after the write has been replicated to the read's region"),
+    (Excuse::LostRegion, "lost region", "had not yet reached another region are lost too"),
     (Excuse::DeadMember, "dead member", "A node that you declare dead may still acknowledge writes"),
     (Excuse::OlderRelease, "older release", "the guarantees of the older release hold"),
-    (Excuse::WatchedLoss, "lost after a watch", "A watch may show an unacknowledged write that no owner keeps."),
-    (Excuse::MergedExpiry, "expiry of merged siblings", "has the earliest expiry of its parts"),
+    (Excuse::WatchedLoss, "lost after a watch", "may deliver an unacknowledged write that no replica keeps"),
+    (Excuse::MergedExpiry, "expiry of merged siblings", "the earliest expiry time of those siblings"),
 ];
 
 impl Excuse {
