@@ -166,6 +166,9 @@ fn a_node_that_has_left_is_marked_and_then_stopped() {
 #[test]
 fn certificates_are_renewed_also_while_a_disk_is_lost() {
     let mut case = Case::of(3);
+    case.spec.security = Security::Managed;
+    let secrets = [Secret::Ca, Secret::Admin, Secret::Monitor, Secret::Node(2), Secret::Node(3)];
+    case.seen.secrets.extend(secrets.map(|secret| (secret, Freshness::Fresh)));
     case.seen.volumes.remove(&2);
     case.seen.secrets.insert(Secret::Node(1), Freshness::Due);
     case.assert_decides(Phase::Updating, &[Action::Issue(Secret::Node(1))]);

@@ -128,7 +128,8 @@ async fn no_document_is_lost_by_a_misread() {
 
     for file in ["totals.jsonl", "totals.csv"] {
         let exported = shell.run(&format!("mks export {file} --fields /total -k orders"));
-        shell.fails(&format!("mks import {file} -k orders"), 2, &["0 keys were written", "--partial"]);
+        let refused = shell.run(&format!("mks import {file} -k orders"));
+        assert!(refused.status == 2 && refused.stderr.contains("0 keys were written; add --partial"), "{refused:?}");
         let imported = shell.run(&format!("mks import {file} --partial --dry-run -k orders"));
         assert!([&exported, &imported].iter().all(|run| run.stderr.contains("only some fields")), "{imported:?}");
     }
@@ -169,17 +170,21 @@ async fn the_author_of_a_schema_learns_what_is_not_checked() {
     std::fs::write(shell.path("values.jsonl"), json!({ "value": r#"{"id": "17"}"# }).to_string()).unwrap();
     let check = "mks plugin check json-schema --param schema=@api.json --values values.jsonl";
     let part = "--param part=/components/schemas/Order";
-    for (options, status, expected) in [
-        (String::new(), 0, "accepts every"),
-        (part.to_owned(), 0, "`format` is ignored"),
-        (format!("{part} --param format=check"), 1, "`maxlength` is ignored"),
+    for (options, passes, expected) in [
+        (String::new(), false, "accepts every"),
+        (part.to_owned(), false, "add --param strict=false"),
+        (format!("{part} --param strict=false"), false, "uuid"),
+        (format!("{part} --param strict=false --param format=ignore"), true, "`maxlength` is ignored"),
     ] {
         let checked = shell.run(&format!("{check} {options} 2>&1"));
-        assert!(checked.status == status && checked.text().contains(expected), "{options}: {}", checked.text());
+        let text = checked.text();
+        assert!((checked.status == 0) == passes && text.contains(expected), "{options}: {text}");
     }
 
     let (_cluster, connected) = start(1, "").await;
     let alter =
         format!("mks keyspace alter orders --validator json-schema --param schema=@{:?}", shell.path("api.json"));
-    assert!(connected.succeeds(&format!("{alter} 2>&1")).contains("accepts every"));
+    let refused = connected.run(&alter);
+    assert!(refused.status != 0 && refused.stderr.contains("accepts every"), "{refused:?}");
+    assert!(connected.succeeds(&format!("{alter} --param strict=false 2>&1")).contains("accepts every"));
 }

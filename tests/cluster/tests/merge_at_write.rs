@@ -152,7 +152,7 @@ async fn a_failing_resolver_keeps_all_versions_and_the_next_one_merges_them() {
         };
         cluster.eventually("the plugin is quarantined", quarantined).await;
         let warnings = cluster.node(id).client().status().await.unwrap().warnings.join("\n");
-        assert!(warnings.contains("these keyspaces keep all versions") && warnings.contains("words"), "{warnings}");
+        assert!(warnings.contains("reads of keys with a conflict fail") && warnings.contains("words"), "{warnings}");
     }
     assert_load_unaffected(others, &cluster.node(1).client()).await;
     done(&ask(&cluster, 2, &["keyspace", "alter", "words", "--resolver", "union@0.1.0"]));

@@ -6,15 +6,16 @@ use mks_tests_cluster::Cluster;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_keyspace_keeps_the_parameters_that_an_alter_does_not_name() {
     let cluster = Cluster::of(1);
-    installs(&cluster, "mks keyspace create prices --resolver highest-field --param field=/a --param deletes=win");
+    let resolver = "--resolver highest-field --deletes resolve";
+    installs(&cluster, &format!("mks keyspace create prices {resolver} --param field=/a --param deletes=win"));
     let stays_deleted = |key: &str| {
         let put = format!("mks put {key} '{{\"b\": 1}}' -k prices --deadline 30s");
         succeeds(&cluster, &format!("{put}; mks del {key} -k prices; mks get {key} -k prices || true"))
             .contains("not found")
     };
-    installs(&cluster, "mks keyspace alter prices --resolver highest-field --param field=/b");
+    installs(&cluster, &format!("mks keyspace alter prices {resolver} --param field=/b"));
     assert!(stays_deleted("first"));
-    installs(&cluster, "mks keyspace alter prices --resolver highest-field --param field=/b --reset-params");
+    installs(&cluster, &format!("mks keyspace alter prices {resolver} --param field=/b --reset-params"));
     assert!(!stays_deleted("second"));
 }
 

@@ -227,7 +227,9 @@ async fn the_head_of_a_queue_takes_one_page_and_a_write_among_its_deleted_keys_i
 #[test]
 fn the_import_of_a_first_page_is_incomplete() {
     let cluster = Cluster::of(1);
-    let page = r#"{"header":{"revision":3},"kvs":[{"key":"YQ==","value":"MQ=="}],"more":true,"count":2}"#;
+    let header = r#"{"cluster_id":1,"member_id":2,"revision":3,"raft_term":2}"#;
+    let entry = r#"{"key":"YQ==","create_revision":2,"mod_revision":3,"version":2,"value":"MQ=="}"#;
+    let page = format!(r#"{{"header":{header},"kvs":[{entry}],"more":true,"count":2}}"#);
     std::fs::write(cluster.path("page.json"), page).unwrap();
     let imported = mks_at(&cluster.addresses(), &["import", &cluster.path("page.json").to_string_lossy()]);
     assert!(imported.status == 11 && imported.text().contains("1 written"), "{imported:?}");

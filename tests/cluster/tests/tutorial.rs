@@ -78,7 +78,8 @@ fn shell(cluster: &mut Cluster, command: &str) -> (i32, String) {
     for (shown, real) in &addresses {
         command = command.replace(shown, real);
     }
-    let output = run("bash", &["-c", &format!("{client}\n{{ {command}\n}} 2>&1")], b"");
+    let directory = cluster.path("");
+    let output = run("bash", &["-c", &format!("cd '{}'\n{client}\n{{ {command}\n}} 2>&1", directory.display())], b"");
     let mut printed = output.text();
     for (shown, real) in &addresses {
         printed = printed.replace(real, shown);

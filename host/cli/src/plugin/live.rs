@@ -106,7 +106,7 @@ pub(crate) struct InstallArgs {
 pub(crate) struct AlterArgs {
     /// name@version, its name if there is one version of it, or the first digits of its hash
     plugin: String,
-    /// Stop the plugin on all nodes, for this reason; its keyspaces keep all versions
+    /// Stop the plugin on all nodes, for this reason; reads that need its verdict then fail
     #[arg(long, value_name = "REASON", group = "change")]
     quarantine: Option<String>,
     /// Let the plugin run again

@@ -72,6 +72,7 @@ fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
         "keyspace alter" => "sets --ttl 1d",
         "keyspace check" => "sets --validator json-schema --param schema=true",
         "keyspace drop" => "sets --yes",
+        "region add" => "north --copies 1",
         "role grant" | "role revoke" => "readers observe",
         "user alter" => "ada --disable",
         "token revoke" => "0123456789abcdef",
