@@ -74,9 +74,7 @@ impl Subject<'_> {
     fn use_of(&self, feature: Feature) -> (String, &'static str) {
         let (commands, printed) = match feature {
             Feature::Put | Feature::Get => ("mks put $k 7; mks get $k 2>/dev/null", "7"),
-            Feature::Operation if self.kind.has(Feature::Put) => {
-                ("mks apply $k '{\"n\":7}'; mks view $k", "{\"n\":7}")
-            }
+            Feature::Operation if self.kind.has(Feature::Put) => ("mks apply $k '{\"n\":7}'; mks view $k", "{\"n\":7}"),
             Feature::Operation => ("mks apply $k add 7; mks view $k", "7"),
             Feature::Delete if self.kind.has(Feature::Context) => {
                 ("write 7; mks del $k --context $(context); echo [$(value)]", "[]")

@@ -233,3 +233,22 @@ fn the_name_of_a_removed_user_is_known_until_it_is_used_again() {
     change(&mut state, Change::AddUser(user("ada", ""))).unwrap();
     assert!(!state.access_history.has_removed("ada"));
 }
+
+#[test]
+fn level_9_stays_compatible() {
+    let mut state = State { level: LEVEL, ..granting("read:*") };
+    let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1 };
+    state.apply(&Entry::Access { author: ada(), change: Box::new(Change::AddToken(1, token)) }).unwrap();
+    change(&mut state, Change::AddUser(user("grace", ""))).unwrap();
+    change(&mut state, Change::RemoveUser("grace".into())).unwrap();
+    let (keyspace, rule) = (super::keyspace("orders", 3, 2, 2), crate::cluster::CopiesRule::DEFAULT);
+    let entries = vec![
+        Entry::CreateWithRule { keyspace: keyspace.clone(), validator: None, rule },
+        Entry::AlterWithRule { keyspace, seen: state.epoch, validator: None, rule: crate::cluster::CopiesRule::Chosen },
+    ];
+    state.copies_rules.insert(crate::model::id::KeyspaceId(2), rule);
+    let (stored, fixture) =
+        ((entries, state.copies_rules, state.access_history), include_bytes!("../../../fixtures/state_level9.bin"));
+    assert_eq!(postcard::to_allocvec(&stored).unwrap(), fixture);
+    assert_eq!(postcard::from_bytes(fixture), Ok(stored));
+}
