@@ -174,5 +174,5 @@ async fn a_schedule_notices_a_copy_of_its_cluster_until_that_has_its_own_identit
     let foreign = shell.listed("backups");
     original.node_mut(1).start();
     wait_warning(&original, &shell, "BACKUP_OF_CLONE", true).await;
-    assert!(foreign.iter().all(|name| shell.listed("backups").contains(name)), "the schedule deletes none");
+    assert!(foreign.iter().all(|name| shell.listed("backups").contains(name)), "the schedule deletes no old backups");
 }

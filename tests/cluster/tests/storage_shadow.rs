@@ -78,7 +78,7 @@ async fn assert_planted_is_found(cluster: &mut Cluster) {
         .eventually("the running node finds the difference", async |cluster| {
             let status = status(cluster.node(1));
             let differing = status["store"]["shadow"]["differing"].as_u64();
-            differing >= Some(1) && status["warnings"].to_string().contains("differs from it in ")
+            differing >= Some(1) && status["warnings"].to_string().contains("differs from the store in ")
         })
         .await;
     assert!(cluster.node(1).log().contains("differs from the store: records "), "{}", cluster.node(1).log_tail());

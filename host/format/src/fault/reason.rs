@@ -102,13 +102,14 @@ macro_rules! reasons {
 // - Use DEADLINE_EXCEEDED if a write may have happened.
 // - Never use NOT_FOUND for an unknown keyspace, because the client would mistake the error for an absent key.
 reasons! {
-    /// The key is absent. This is an answer, not a fault.
+    /// The key is absent. This is a normal result, not a failure.
     NotFound = "NOT_FOUND", NotFound, NOT_FOUND, No,
-        "None is needed.";
-    /// The request contradicts itself or the keyspace.
+        "No action is needed.";
+    /// The request is malformed, its options conflict, or the keyspace does not support it.
     Invalid = "INVALID", InvalidArgument, BAD_REQUEST, No,
-        "Correct what the message names.", from(OpError::Inspector { error: InspectError::Refused(_) } | OpError::Invalid(_));
-    /// A key, value, batch or message is above its limit.
+        "Correct the request as the message describes.",
+        from(OpError::Inspector { error: InspectError::Refused(_) } | OpError::Invalid(_));
+    /// A key, value, batch or message exceeds its size limit.
     TooLarge = "TOO_LARGE", ResourceExhausted, PAYLOAD_TOO_LARGE, No,
         "Send less at once, or raise the limit on all nodes.", from(OpError::TooLarge { .. });
     /// No keyspace has that name.
@@ -118,91 +119,94 @@ reasons! {
     Timeout = "TIMEOUT", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
         "Start the owners that are down.",
         from(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession);
-    /// Too many owners of the key refused.
+    /// So many owners of the key refused the request that no quorum was possible.
     QuorumLost = "QUORUM_LOST", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
-        "Remove the cause that the message names.", from(OpError::QuorumLost { .. } | OpError::NotPacked(_));
-    /// This node reaches no owner of the key.
+        "Fix the cause given in the message.", from(OpError::QuorumLost { .. } | OpError::NotPacked(_));
+    /// This node can't reach any owner of the key.
     NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
-        "If all nodes say so, start the owners.", from(OpError::NoOwner | OpError::NoAdmittedOwner);
-    /// The node has too much to do or too many connections, holds too many unread answers, or stops.
+        "Try another node. If all nodes return this error, start the owners.",
+        from(OpError::NoOwner | OpError::NoAdmittedOwner);
+    /// The node is overloaded or stopping, has too many connections, or holds too many unread responses.
     Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
-        "Send fewer requests at once, and read the answers.",
+        "Send fewer requests at once, and read the pending responses.",
         from(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) });
-    /// The cluster waits for its first nodes.
+    /// The cluster is new, and not all of its initial nodes have joined yet.
     Forming = "FORMING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the other nodes.", from(OpError::Forming { .. });
-    /// A restore is filling the keyspace.
+    /// The keyspace is closed while it is being restored from a backup.
     Restoring = "RESTORING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Wait until `mks restore --status` no longer lists the keyspace.", from(OpError::Restoring { .. });
-    /// The keyspace has lost copies, so it refuses backups, and requests that need the latest value.
+    /// The keyspace may have lost acknowledged writes, so it refuses backups and requests that need the latest value.
     DataLost = "DATA_LOST", FailedPrecondition, CONFLICT, No,
         "Restore the keyspace, or run `mks keyspace accept-loss`.", from(OpError::DataLost { .. });
     /// The node has just started and can't write yet.
     NotAdmitted = "NOT_ADMITTED", Unavailable, SERVICE_UNAVAILABLE, Yes,
-        "If it lasts, `/ready` says what the node waits for.", from(OpError::NotAdmitted);
+        "If the error persists, `/ready` shows what the node is waiting for.", from(OpError::NotAdmitted);
     /// A request with this request id is still running.
     UnderWay = "UNDER_WAY", Aborted, CONFLICT, SameId,
         "Send it again later to get the outcome.", from(OpError::InProgress);
-    /// The node's clock is too far off for a write.
+    /// The node refuses writes, because its clock differs too much from the clocks of the other nodes.
     ClockOff = "CLOCK_OFF", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "Correct the clock of the node (NTP).", from(OpError::ClockOff { .. });
-    /// The context is of another key or cluster, or the keyspace takes none.
+    /// The causal context belongs to another key or cluster, or the keyspace does not use contexts.
     BadContext = "BAD_CONTEXT", InvalidArgument, BAD_REQUEST, No,
-        "Send the context of a read of the same key, or none.";
+        "Send the context from a read of the same key, or send no context.";
     /// A token is damaged, or belongs to another range, scan, watch or cluster.
     BadToken = "BAD_TOKEN", InvalidArgument, BAD_REQUEST, No,
-        "Repeat the request without the token, or with the last one of the same range, scan, watch or session.";
-    /// Too many nodes run a release that does not know the request.
+        "Repeat the request without the token, or with the latest token from the same range, scan, watch or session.";
+    /// Too many nodes run a release that does not support the request.
     NotUpgraded = "NOT_UPGRADED", FailedPrecondition, NOT_IMPLEMENTED, No,
         "Upgrade the nodes that the message names.", from(OpError::NotUpgraded { .. });
     /// A delete in a causal keyspace needs the context of a read.
     ContextNeeded = "CONTEXT_NEEDED", FailedPrecondition, PRECONDITION_REQUIRED, No,
-        "Read the key, and send the delete with the context of that answer.", from(OpError::ContextNeeded);
-    /// The keyspace leaves deletes to its resolver, which has kept the value.
+        "Read the key, and send the delete with the context that the read returned.", from(OpError::ContextNeeded);
+    /// The keyspace lets its resolver decide on deletes, and the resolver chose to keep the value.
     DeleteOverruled = "DELETE_OVERRULED", FailedPrecondition, CONFLICT, No,
         "Run `mks keyspace alter NAME --deletes erase`, and delete the key again.";
-    /// The key has the most siblings that a key may have.
+    /// The key has reached the limit on the number or total size of its siblings.
     TooManySiblings = "TOO_MANY_SIBLINGS", ResourceExhausted, CONFLICT, No,
-        "Read the key, and write with the context of that answer.", from(OpError::TooManySiblings { .. });
-    /// In a causal keyspace: the owner that coordinates the write can't store it.
+        "Read the key, and write with the context that the read returned.", from(OpError::TooManySiblings { .. });
+    /// The owner that coordinates a write in a causal keyspace could not store the write itself.
     OwnerRefused = "OWNER_REFUSED", Unavailable, SERVICE_UNAVAILABLE, Yes,
-        "Remove the cause that the message names.", from(OpError::NoDot { .. });
-    /// The condition of a write does not hold, so nothing was written. This is an answer, not a fault.
+        "Fix the cause given in the message.", from(OpError::NoDot { .. });
+    /// The condition of a write does not hold, so nothing was written. This is a normal result, not a failure.
     ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
-        "Decide again with the current value and revision, which the error has.", from(OpError::ConditionFailed { .. });
-    /// A client or a node repeated a write too late to learn the outcome of its earlier attempt.
+        "The error contains the current value and revision. Use them to decide whether to write again.",
+        from(OpError::ConditionFailed { .. });
+    /// The write was retried so late that the owners no longer know whether an earlier attempt was applied.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Aborted, CONFLICT, No,
         "Read the key, then write with a new request id if needed.", from(OpError::Forgotten);
-    /// The data type of the keyspace refuses the operation or the question.
+    /// The data type of the keyspace rejected the operation or the query.
     OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
-        "Correct what the message names.", from(OpError::Type { error: TypeError::Refused(_) });
+        "Correct the request as the message describes.", from(OpError::Type { error: TypeError::Refused(_) });
     /// The data type of the keyspace failed, took too long, or is not on this node. This attempt wrote nothing.
     DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
         from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoSpace(_) | TypeError::Failed(_) });
-    /// Only the resolver of the keyspace can tell whether the key has a value, and it has failed.
+    /// The keyspace's resolver failed, and without it the node can't tell whether the key has a value.
     ResolverFailed = "RESOLVER_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin logs NAME` shows its failures.", from(OpError::NoVerdict { is_quarantined: false, .. });
-    /// The validator of the keyspace refuses the value. This attempt wrote nothing.
+    /// The validator of the keyspace rejected the value. This attempt wrote nothing.
     ValueRefused = "VALUE_REFUSED", InvalidArgument, UNPROCESSABLE_ENTITY, No,
-        "Correct what the message names.", from(OpError::ValueRefused { .. } | OpError::Type { error: TypeError::Invalid(_) });
+        "Correct the request as the message describes.",
+        from(OpError::ValueRefused { .. } | OpError::Type { error: TypeError::Invalid(_) });
     /// The validator of the keyspace or the filter of the request failed, took too long, or is not on this node.
     InspectorFailed = "INSPECTOR_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin logs NAME` shows its failures.",
         from(OpError::Inspector { error: InspectError::Failed(_) } | OpError::Type { error: TypeError::Validator(_) });
-    /// A keyspace of that name exists, or a plugin of that name and version with other content.
+    /// A keyspace with that name already exists, or a different plugin already has that name and version.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";
-    /// A keyspace of that name was dropped, and some members have not applied the drop.
+    /// A keyspace of that name was dropped, and the name can't be reused until all members have applied the drop.
     NameHeld = "NAME_HELD", FailedPrecondition, CONFLICT, No,
         "Start the members that the message names, or choose another name.";
-    /// No resolver, or no data type, has that name.
+    /// No resolver or data type has that name.
     UnknownResolver = "UNKNOWN_RESOLVER", FailedPrecondition, NOT_FOUND, No,
         "Correct the name, or install the plugin.";
-    /// No majority of the voters is up, so the configuration can't change.
+    /// The cluster's configuration can't change, because no majority of the voters is up.
     NoLeader = "NO_LEADER", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the nodes that are down.";
-    /// The change was not confirmed in time.
+    /// The configuration change was not confirmed in time, but may still take effect.
     Unconfirmed = "UNCONFIRMED", DeadlineExceeded, GATEWAY_TIMEOUT, CheckFirst,
         "`mks epoch` shows whether it has happened.";
     /// No member has that id.
@@ -211,34 +215,34 @@ reasons! {
     /// The configuration has changed since the plan was made.
     StalePlan = "STALE_PLAN", Aborted, CONFLICT, No,
         "Make a new plan.";
-    /// The node is joining, up, leaving or dead, and the change does not fit that.
+    /// The change is not allowed in the node's current state (joining, up, leaving or dead).
     WrongMemberState = "STANDING", FailedPrecondition, CONFLICT, No,
         "`mks node list` shows the state of each node.";
-    /// A node that was declared dead answers gossip.
+    /// The node can't be declared dead, because it still answers gossip.
     NodeAlive = "NODE_ALIVE", FailedPrecondition, CONFLICT, No,
         "Remove it with `mks node leave`, which first moves its data.";
     /// No plugin has that name.
     UnknownPlugin = "UNKNOWN_PLUGIN", NotFound, NOT_FOUND, No,
         "`mks plugin list` shows the names.";
-    /// The uploaded file is not a plugin that nodes take.
+    /// The uploaded file is not a plugin that the nodes can run.
     BadPlugin = "BAD_PLUGIN", InvalidArgument, BAD_REQUEST, No,
-        "Correct what `mks plugin check` finds.";
-    /// The plugin breaks a law, so that owners would not agree.
+        "Fix the problems that `mks plugin check` reports.";
+    /// The plugin violates a law, such as commutativity, so replicas would not converge.
     Lawless = "LAWLESS", InvalidArgument, BAD_REQUEST, No,
-        "Correct what `mks plugin check` finds.";
-    /// A keyspace uses the plugin, or reads use it as their filter.
+        "Fix the problems that `mks plugin check` reports.";
+    /// The plugin is still in use, by a keyspace or as the filter of recent reads.
     PluginUsed = "PLUGIN_USED", FailedPrecondition, CONFLICT, No,
         "Move the keyspace or the readers to another plugin first.";
     /// Some members do not have the plugin yet.
     NotArmed = "NOT_ARMED", FailedPrecondition, CONFLICT, No,
         "Wait until `mks plugin list` shows it on all members.";
-    /// The other version of the data type can't read stored values of the keyspace. Nothing was changed.
+    /// The new version of the data type can't read values that the keyspace already stores. Nothing was changed.
     UnreadableValues = "UNREADABLE_VALUES", FailedPrecondition, CONFLICT, No,
-        "Let the new version read the values of the old one, or create a new keyspace for it.";
-    /// The owners have not finished the repair that comes before a change of resolver. The resolver stays.
+        "Make the new version able to read the old values, or create a new keyspace for it.";
+    /// The resolver was not changed, because the owners did not finish the repair that must run first.
     Unrepaired = "UNREPAIRED", FailedPrecondition, CONFLICT, No,
-        "Remove the cause that the message names, and repeat the change.";
-    /// The plugin of the keyspace failed too often and is stopped. This attempt wrote nothing.
+        "Fix the cause given in the message, and repeat the change.";
+    /// The plugin of the keyspace failed too often, and is stopped on all nodes. This attempt wrote nothing.
     Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
         from(
@@ -248,20 +252,20 @@ reasons! {
         );
     /// A compaction needs more disk space or memory than the node has free.
     NoSpace = "NO_SPACE", ResourceExhausted, INSUFFICIENT_STORAGE, No,
-        "Free what the message names, and compact again.";
-    /// The port takes this request only over TLS.
+        "Free disk space or memory as the message describes, and compact again.";
+    /// The port accepts this request only over TLS.
     TlsRequired = "TLS_REQUIRED", Unauthenticated, BAD_REQUEST, No,
         "Use `https://`, or give the client the CA certificate.";
     /// The credential is missing, wrong, expired or revoked.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated, UNAUTHORIZED, No,
         "Run `mks login`, or use a valid token or certificate.";
-    /// The user lacks the right. This is also the answer if the keyspace does not exist.
+    /// The user lacks the required right. Such a user gets this error even if the keyspace does not exist.
     Forbidden = "FORBIDDEN", PermissionDenied, FORBIDDEN, No,
         "`mks whoami` shows the grants; `mks role grant` adds one.";
-    /// The user is above a rate limit of this node, or has failed to log in too often.
+    /// The user has exceeded a rate limit on this node, or has had too many failed logins.
     RateLimited = "RATE_LIMITED", ResourceExhausted, TOO_MANY_REQUESTS, Yes,
         "Send less, or raise the limit with `mks user alter`.";
-    /// A bug, here or in another node, or a failure of a disk.
+    /// This node or another one has hit a bug or a disk failure.
     Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, CheckFirst,
         "Look at the log of the node.";
 }

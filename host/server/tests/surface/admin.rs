@@ -525,7 +525,7 @@ async fn a_change_records_who_requested_it_and_reports_what_it_waits_for() {
     let under_way = moves.change.unwrap();
     assert_eq!((under_way.id, under_way.closing, moves.settled), (1, false, 2));
     assert!(under_way.left > 0 && under_way.left == under_way.partitions, "{under_way:?}");
-    assert!(warned(&moves.waits, "still move") && warned(&moves.waits, "change 1 brings"), "{:?}", moves.waits);
+    assert!(warned(&moves.waits, "still move") && warned(&moves.waits, "change 1 will give it"), "{:?}", moves.waits);
     let warnings = admin.status(StatusRequest {}).await.unwrap().into_inner().warnings;
     assert!(warned(&warnings, "still move"), "an operator sees it in the status too: {warnings:?}");
 }
@@ -553,7 +553,7 @@ async fn a_partition_that_does_not_move_names_the_node_it_waits_for() {
     assert!(response.moves[0].error.contains("no connection to n3"), "{:?}", response.moves[0]);
     assert_eq!((response.moves[1].state.as_str(), response.moves[1].peer), ("comparing", 2));
     assert!(
-        warned(&response.waits, "partition 7 is not fetched") && warned(&response.waits, "n3"),
+        warned(&response.waits, "partition 7 has not been fetched") && warned(&response.waits, "n3"),
         "{:?}",
         response.waits
     );

@@ -84,16 +84,17 @@ pub(super) fn warnings(state: &State) -> Vec<Warning> {
     let mut warnings = Vec::new();
     for (target, schedule) in &state.backups.schedules {
         if let Some(failure) = &schedule.failure {
-            let text = format!("the scheduled backup to {target:?} failed, and the leader tries again: {failure}");
+            let text = format!("the scheduled backup to {target:?} failed, and the leader will retry it: {failure}");
             warnings.push(Code::BackupFailed.warn(text, "mks backup schedule"));
         }
         if let Some(damage) = damage(state, target) {
-            let text = format!("backups in {target:?} can't be restored whole: {damage}");
+            let text = format!("backups in {target:?} can't be restored completely: {damage}");
             warnings.push(Code::BackupDamaged.warn(text, "mks backup schedule"));
         }
         if let Some(names) = state.backup_makers.clones.get(target) {
             let text = format!(
-                "another copy of this cluster has made backups in {target:?}, so the schedule deletes none: {names}"
+                "another copy of this cluster has made backups in {target:?}, so the schedule deletes no old backups. \
+                 The copy's backups: {names}"
             );
             let steps = vec![
                 "On the clone, which may be this cluster: mks recover --new-identity".to_owned(),
@@ -103,7 +104,9 @@ pub(super) fn warnings(state: &State) -> Vec<Warning> {
         }
         if schedule.is_overdue(wall_ms(), GRACE_MS) {
             let since = moment(latest_ms(schedule));
-            let text = format!("no backup to {target:?} has the writes since {since} UTC; its schedule is overdue");
+            let text = format!(
+                "the scheduled backup to {target:?} is overdue: writes since {since} UTC are not backed up there"
+            );
             warnings.push(Code::BackupOverdue.warn(text, "mks backup schedule"));
         }
     }

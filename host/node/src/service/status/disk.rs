@@ -14,8 +14,7 @@ pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
     let unreadable =
         |why| format!("the disk of this node returns corrupt data: a read has failed with {why}. Check the disk");
     let corrupt = corruption(&handle.view.load().scrub).or_else(|| store.damage.as_ref().map(unreadable));
-    let healed =
-        |why| format!("the store of this node was damaged, so the node has made a new one: {why}. Check the disk");
+    let healed = |why| format!("the store of this node was damaged, so the node has rebuilt it: {why}. Check the disk");
     let corrupt = corrupt.or_else(|| handle.lifecycle.rebuilt_after.load_full().map(healed));
     let corrupt = corrupt.map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
     let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
@@ -47,8 +46,8 @@ fn shadow(stats: &ShadowStats) -> Option<String> {
     let ShadowStats { engine, state, reason, differing, .. } = stats;
     if *differing > 0 {
         return Some(format!(
-            "the shadow of the store, on {engine}, differs from it in {differing} of {} compared entries. The log \
-             names the first",
+            "the shadow engine {engine} differs from the store in {differing} of {} compared entries. The log names \
+             the first difference",
             stats.compared
         ));
     }
@@ -57,7 +56,7 @@ fn shadow(stats: &ShadowStats) -> Option<String> {
         ShadowState::Failed => "has failed",
         _ => return None,
     };
-    Some(format!("the shadow of the store, on {engine}, {what}: {reason}. The next start of the node fills a new one"))
+    Some(format!("the shadow engine {engine} {what}: {reason}. The node will fill a new shadow at its next start"))
 }
 
 /// The warning about silent disk corruption found since the node started. It remains until the node restarts.
@@ -70,8 +69,8 @@ fn corruption(scrub: &ScrubView) -> Option<String> {
     };
     (faults > 0).then(|| {
         format!(
-            "the disk of this node returns corrupt data: since the start {} damaged records ({} repaired{waiting}), \
-             {} altered and {} unreadable buckets. Check the disk",
+            "the disk of this node returns corrupt data: since it started, the node has found {} damaged records ({} \
+             repaired{waiting}), {} altered and {} unreadable buckets. Check the disk",
             stats.damaged, stats.restored, stats.altered, stats.unreadable
         )
     })

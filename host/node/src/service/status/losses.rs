@@ -15,7 +15,10 @@ fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Los
     let cause = match Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", ") {
         owners if owners.is_empty() => "their owners were declared dead".to_owned(),
         owners => {
-            format!("a whole write quorum had a damaged or an empty disk there: {owners}. They keep any damaged stores")
+            format!(
+                "enough owners to form a write quorum had a damaged or empty disk ({owners}). These nodes keep their \
+                 damaged stores, if any"
+            )
         }
     };
     let requests = if keyspace.is_linearizable() { "requests" } else { "quorum reads and operations" };
@@ -26,8 +29,8 @@ fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Los
         state.partitions().count()
     );
     let steps = vec![
-        format!("Bring back what is missing: mks restore --at now --from REPOSITORY --keyspace {name} --missing"),
-        format!("Or go on with what is left: mks keyspace accept-loss {name}"),
+        format!("Restore the missing keys: mks restore --at now --from REPOSITORY --keyspace {name} --missing"),
+        format!("Or continue with the remaining data: mks keyspace accept-loss {name}"),
     ];
     Warning { steps, ..Code::DataLost.warn(text, "mks epoch") }
 }

@@ -40,8 +40,8 @@ fn of_engine(store: &StoreStats) -> Option<Warning> {
     };
     let text = format!(
         "the storage engine {} uses {share} of its {} MiB of memory for keys. {effect} refuses new keys. Raise \
-         node.memory_bytes_max or the limit of its container, delete keys, drop a keyspace, add nodes, or change to \
-         the engine fjall. If the engine has the option `index`, raise that first",
+         node.memory_bytes_max or the limit of its container, delete keys, drop a keyspace, add nodes, or switch to \
+         the fjall engine. If the engine has the option `index`, raise that first",
         store.engine,
         limit.div_ceil(1 << 20)
     );

@@ -88,8 +88,8 @@ fn clock_offset(peer: &PeerView, limit_ms: u64) -> Option<Warning> {
     let PeerView { node, clock_offset_ms, .. } = *peer;
     (clock_offset_ms.unsigned_abs() > limit_ms).then(|| {
         let text = format!(
-            "the clock of {node} is {clock_offset_ms} ms off that of this node, the limit is {limit_ms} ms: check NTP \
-             on both. The one that differs from most others accepts no writes from clients"
+            "the clock of {node} differs from this node's clock by {clock_offset_ms} ms, and the limit is {limit_ms} \
+             ms. Check NTP on both. A node whose clock differs from most others refuses writes from clients"
         );
         Code::ClockOffset.warn_on(node, text, SHOW_CLOCK)
     })

@@ -25,8 +25,8 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
         }
         if handle.plugins.rounds_numbers(*hash) {
             let text = format!(
-                "plugin {name} sees rounded timestamps, so it may keep the earlier of two writes: an old jco has built \
-                 it. Set jco to ~1.42 in its package.json, then build and install a new version"
+                "plugin {name} sees rounded timestamps, so it may keep the earlier of two writes: it was built with an \
+                 old version of jco. Set jco to ~1.42 in its package.json, then build and install a new version"
             );
             warnings.push(Code::PluginRounds.warn(text, "mks plugin build"));
         }
@@ -35,8 +35,8 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     warnings.extend(state.keyspaces.values().filter(lacks_order).map(order_warning));
     if view.sync.drifting > 0 {
         let text = format!(
-            "PLUGIN_DRIFT: {} partitions could not be compared with another owner, because it resolves conflicts with \
-             other resolver code. Give all nodes the same version",
+            "PLUGIN_DRIFT: {} partitions could not be compared with another owner, because that owner runs a different \
+             version of the resolver. Give all nodes the same version",
             view.sync.drifting
         );
         warnings.push(Code::PluginDrift.warn(text, LIST));

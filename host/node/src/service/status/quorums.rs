@@ -90,7 +90,7 @@ fn take_back_step(state: &State, id: KeyspaceId) -> Option<String> {
     let can_return = state.level >= REVERT_LEVEL && state.change.as_ref()?.closing.is_none();
     let (Copies { n, r, w }, _) = state.copies(id).filter(|(now, next)| can_return && now != next)?;
     let name = &state.keyspaces.get(&id)?.name;
-    Some(format!("Or take the running change back: mks keyspace alter {name} --n {n} --r {r} --w {w}"))
+    Some(format!("Or undo the change in progress: mks keyspace alter {name} --n {n} --r {r} --w {w}"))
 }
 
 /// The warning about partitions that lack a quorum for the requests of `me`.

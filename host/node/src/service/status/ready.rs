@@ -30,12 +30,15 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
     if state.is_declared_dead(handle.node) {
         return see_log(
             Code::Stopping,
-            "this node was declared dead; it serves no requests, and ends when it is removed",
+            "this node was declared dead; it serves no requests, and will exit once it is removed from the cluster",
         );
     }
     let copying = lifecycle.copying.load();
     if lifecycle.opened.get().is_none() || copying.is_some() {
-        return see_log(Code::StoreOpening, copying.as_deref().map_or("this node opens its store", String::as_str));
+        return see_log(
+            Code::StoreOpening,
+            copying.as_deref().map_or("this node is opening its store", String::as_str),
+        );
     }
     if state.cluster == 0 {
         let text = "this node belongs to no cluster yet; it waits for the nodes of `cluster.join` to answer";
@@ -47,21 +50,24 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
     }
     if !lifecycle.is_running() {
         if lifecycle.has_digests.load(Ordering::Relaxed) {
-            return see_log(Code::PluginsLoading, "this node loads its plugins, or compiles them after an upgrade");
+            return see_log(
+                Code::PluginsLoading,
+                "this node is loading its plugins, or compiling them after an upgrade",
+            );
         }
         let records = lifecycle.digested.load(Ordering::Relaxed);
         let about = handle.store_stats().records_estimate;
         let text = format!(
-            "this node loads its digests, or computes them by reading every record once: {records} of about {about} \
-             records so far"
+            "this node is loading its digests, or computing them by reading every record once: {records} of about \
+             {about} records so far"
         );
         return see_log(Code::DigestsLoading, &text);
     }
     if view.incarnation.0 == 0 && !regions::serves_without_admission(handle, &state) {
-        return Some(Code::NotAdmitted.warn("this node waits for the epoch log to admit it", "mks node list"));
+        return Some(Code::NotAdmitted.warn("this node is waiting for the epoch log to admit it", "mks node list"));
     }
     if !view.hears_clocks {
-        let text = "this node waits for the clock of another node, to check its own";
+        let text = "this node is waiting to compare its clock with another node's";
         return Some(Code::ClockUnchecked.warn(text, "mks node list"));
     }
     let off_ms = view.clock_off_ms?;

@@ -90,7 +90,7 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     }
     if is_ready && awaits_admission(handle) {
         let effect = match state.level < CUT_OFF_LEVEL {
-            true => "it passes writes to other owners in its region; do not restart those",
+            true => "it forwards writes to other owners in its region; do not restart those owners",
             false => "it serves reads and writes of its region, but no watches",
         };
         let text = format!(
@@ -103,10 +103,11 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
 
 fn cut_warning(state: &State, region: &Region) -> Warning {
     let Region { name, is_witness, .. } = region;
-    let effect = if *is_witness { "its votes are missing" } else { "requests that need its owners fail" };
+    let effect =
+        if *is_witness { "the epoch log has to work without its voters" } else { "requests that need its owners fail" };
     let text = format!("no member of region {name:?} is reachable, so {effect}. Check its nodes and the link to it");
     let removal =
-        format!("If it is lost for good, see what its removal costs: mks region remove {name} --force --plan");
+        format!("If it is lost for good, preview the effects of removing it: mks region remove {name} --force --plan");
     let steps = Vec::from_iter(state.regions.check_removable(region).is_ok().then_some(removal));
     Warning { steps, ..Code::RegionCut.warn(text, LIST) }
 }
@@ -136,11 +137,12 @@ fn majority_warning(state: &State, voters: &BTreeSet<NodeId>) -> Option<Warning>
     }
     let count = voters.iter().filter(|voter| state.regions.of(**voter) == region.id).count();
     let text = format!(
-        "region {:?} has {count} of the {} voters. If it is lost, the configuration can't change, so it can't be removed",
+        "region {:?} has {count} of the {} voters. If it is lost, the other voters have no majority, so the \
+         configuration can't change, not even to remove that region",
         region.name,
         voters.len()
     );
-    let steps = vec!["Start a node in a third place, then: mks region add NAME --witness --nodes NODE".to_owned()];
+    let steps = vec!["Start a node at a third site, then: mks region add NAME --witness --nodes NODE".to_owned()];
     Some(Warning { steps, ..Code::RegionHoldsMajority.warn(text, LIST) })
 }
 

@@ -44,8 +44,8 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
         let way = match one.way {
-            MoveDirection::In => "is not fetched by this node",
-            MoveDirection::Out => "is not handed over by this node",
+            MoveDirection::In => "has not been fetched by this node",
+            MoveDirection::Out => "has not been handed over by this node",
         };
         let dead = match error {
             MoveError::Unreachable(node) if is_down(node) => format!(": {}", describe_member(state, node, &is_down)),
@@ -70,8 +70,8 @@ fn of_voter(state: &State, voter: NodeId) -> Option<Warning> {
     let is_leaving = state.members.get(&voter)?.state == MemberState::Leaving;
     (is_leaving && !owns_now(state, voter)).then(|| {
         let text = format!(
-            "{voter} can't leave while it is a voter. The voters change when a majority of the old and of the new ones \
-             answers and can write"
+            "{voter} can't leave while it is a voter. To change the voters, a majority of both the old and the new \
+             voters must be reachable and able to write to disk"
         );
         Code::Moving.warn(text, "mks doctor")
     })
@@ -82,10 +82,15 @@ fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
     let width = state.ring.as_ref()?.width();
     let first = match &state.change {
         Some(change) => format!("; it waits for change {}", change.id),
-        None if wanted.n > width => format!("; the ring has {width} owners per partition, and must become wider first"),
+        None if wanted.n > width => {
+            format!("; the ring has only {width} owners per partition, and must get more first")
+        }
         None => String::new(),
     };
-    Some(format!("keyspace {:?} has {} copies per key and gets {}{first}", keyspace.name, keyspace.n, wanted.n))
+    Some(format!(
+        "keyspace {:?} has {} copies per key and is changing to {}{first}",
+        keyspace.name, keyspace.n, wanted.n
+    ))
 }
 
 fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -> String {
@@ -145,24 +150,26 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
             Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
         }
         (MemberState::Up, Some(change)) if change.next.owned_by(node, RING_WIDTH_MAX) > 0 => {
-            moving(format!("{node} owns nothing yet: change {} brings its share", change.id))
+            moving(format!("{node} owns nothing yet: change {} will give it its partitions", change.id))
         }
         (MemberState::Up, _) if state.has_pending_requests() => {
-            moving(format!("{node} owns nothing yet: the next change brings its share"))
+            moving(format!("{node} owns nothing yet: the next change will give it its partitions"))
         }
         (MemberState::Up, _) => Code::WeightTooSmall.warn(
             format!("{node} owns nothing: its weight is too small for a single partition"),
             format!("mks node weight {} 100", node.0),
         ),
         (MemberState::Leaving, _) if region.is_some_and(|region| region.is_witness) => {
-            moving(format!("the witness {} is leaving", describe_member(state, node, is_down)))
+            moving(format!("{} is leaving its witness region", describe_member(state, node, is_down)))
         }
         (MemberState::Leaving, _) => {
             let who = describe_member(state, node, is_down);
-            moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
+            moving(format!(
+                "{who} owns nothing now, and will leave once it has handed over the data that only it holds"
+            ))
         }
         (MemberState::Dead, _) => {
-            moving(format!("{node} was declared dead, and is removed when the change has completed"))
+            moving(format!("{node} was declared dead, and will be removed once the change has completed"))
         }
     })
 }

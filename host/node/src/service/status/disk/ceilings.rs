@@ -36,9 +36,9 @@ fn of_keys(state: &State, mut keys: Vec<WideKey>) -> Vec<Warning> {
     keys.sort_by_key(|wide| Reverse(wide.bytes));
     let warning = |WideKey { key, bytes }: &WideKey| {
         let text = format!(
-            "the partition key {:?} of keyspace {:?} has {} MiB. Each repair and each backup of one of its sort keys \
-             reads all of that. Spread them over several partition keys, such as one for each month, \
-             and then scrub again",
+            "the partition key {:?} of keyspace {:?} has {} MiB. To repair or back up one of its sort keys, a node \
+             must read all of them. Spread the sort keys over several partition keys, such as one for each month, and \
+             then scrub again",
             String::from_utf8_lossy(&key.partition_key),
             state.keyspaces.get(&key.keyspace)?.name,
             bytes >> 20
@@ -51,9 +51,9 @@ fn of_keys(state: &State, mut keys: Vec<WideKey>) -> Vec<Warning> {
 fn of_digests(bytes: u64, limit: u64) -> Option<Warning> {
     (bytes > limit / DIGESTS_DIVISOR).then(|| {
         let text = format!(
-            "the digests of this node take over a quarter of its {} MiB of memory, which its caches then lack. They \
-             grow with the number of keyspaces. Raise node.memory_bytes_max or the limit of its container, drop \
-             keyspaces, or add nodes",
+            "the digests of this node take over a quarter of its {} MiB of memory, which leaves less for its caches. \
+             Digests grow with the number of keyspaces. Raise node.memory_bytes_max or the limit of its container, \
+             drop keyspaces, or add nodes",
             limit >> 20
         );
         Code::DigestsLarge.warn(text, "mks keyspace list")

@@ -14,18 +14,19 @@ pub(in crate::service::status) fn progress(state: &State) -> impl Iterator<Item 
 fn rebuilding(state: &State, node: NodeId, stage: RebuildStage) -> Warning {
     let text = match stage {
         RebuildStage::Requested => format!(
-            "{node} was asked to rebuild its store. It begins when it runs; `mks doctor` says what else it waits for"
+            "{node} was asked to rebuild its store. The rebuild can begin only while the node is running; `mks doctor` \
+             shows anything else that delays it"
         ),
         RebuildStage::Copying => {
-            format!("{node} copies what is readable into a new store, and serves nothing meanwhile")
+            format!("{node} is copying its readable records into a new store, and serves no requests meanwhile")
         }
         RebuildStage::Fetching { partitions, left } if state.rebuilds.has_begun(node, state.log_id()) => format!(
-            "{node} merges its copies with those of the other survivors: until then, it counts in no quorum of {left} \
-             of {partitions} partitions"
+            "{node} is merging its data with the other survivors of the recovery. Until it has finished, it does not \
+             count toward quorums in {left} of {partitions} partitions"
         ),
         RebuildStage::Fetching { partitions, left } => format!(
-            "{node} rebuilds its store: it counts in no quorum of {left} of {partitions} partitions until it has \
-             fetched them"
+            "{node} is rebuilding its store: it still has to fetch {left} of {partitions} partitions, and does not \
+             count toward their quorums until then"
         ),
     };
     Code::Rebuilding.warn(text, "mks moves --watch")

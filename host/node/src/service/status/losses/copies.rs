@@ -14,7 +14,9 @@ pub fn lowered_copies(state: &State) -> Vec<Warning> {
 fn of_region(state: &State, Region { id, name, .. }: &Region) -> Option<Warning> {
     let members = state.regions.members_of(*id).filter(|node| state.has_living(*node)).count();
     let copies = usize::from(state.generation.region_copies);
-    let text = format!("since the recovery, region {name:?} has members for only {members} of its {copies} copies");
+    let text = format!(
+        "since the recovery, region {name:?} has only {members} of the {copies} members that it needs for its copies"
+    );
     let step = format!("Start new nodes there, then: mks region add {name} --nodes NODES --wait");
     (members < copies).then(|| Warning { steps: vec![step], ..Code::CopiesLowered.warn(text, "mks region list") })
 }
@@ -25,11 +27,11 @@ fn of_keyspaces(state: &State) -> Option<Warning> {
     let (name, n) = (&widest.name, widest.n);
     let others = match state.generation.copies.len() - 1 {
         0 => String::new(),
-        count => format!(", and {count} more lack copies too"),
+        count => format!(", and {count} more keyspaces are also short of copies"),
     };
     let text = format!("since the recovery, keyspace {name:?} has {n} of its {goal} copies{others}");
     let grow = match state.regions.exist() {
-        true => "Start new nodes in another place, then: mks region add NAME --nodes NODES --wait",
+        true => "Start new nodes at another site, then: mks region add NAME --nodes NODES --wait",
         false => "Start nodes with new ids and empty data directories, then: mks node accept NODES --wait",
     };
     let steps = vec![grow.to_owned(), format!("Or keep the lower number: mks keyspace alter {name} --n {n}")];
@@ -49,7 +51,7 @@ pub fn few_copies(state: &State) -> impl Iterator<Item = Warning> {
 fn of_unchosen(state: &State, name: &str, n: u8) -> Option<Warning> {
     let possible = state.copies_possible();
     let risk = match n {
-        1 if possible > 1 => "has one copy of each key, so a lost node takes its keys along",
+        1 if possible > 1 => "has one copy of each key, so losing a node loses the keys that it stores",
         2 if possible > 2 => "has two copies of each key, so requests fail while one owner is down",
         _ => return None,
     };

@@ -20,13 +20,13 @@ pub(super) fn disk_stalled(node: NodeId) -> Warning {
 pub(super) fn node_slow(node: NodeId, Slowness { cause, delay_us, usual_us }: Slowness) -> Warning {
     let (finding, remedy, command) = match cause {
         SlowCause::Paused => (
-            "its process often does not run. Its round trips take up to",
+            "its process is often paused. Its round trips take up to",
             "Check its CPU limit, other programs on its machine, and swapping",
             "vmstat 1 5",
         ),
         SlowCause::Far => (
-            "it is far from all other nodes, or its link is full. Its round trips take at least",
-            "Check its network. If it is in a site of its own, say so with `mks node zone`",
+            "it is far from all other nodes, or its link is saturated. Its round trips take at least",
+            "Check its network. If it is at a separate site, give it its own zone with `mks node zone`",
             "ss -ti state established",
         ),
         SlowCause::Lossy => (
@@ -35,7 +35,7 @@ pub(super) fn node_slow(node: NodeId, Slowness { cause, delay_us, usual_us }: Sl
             "ss -ti state established",
         ),
         SlowCause::Disk => (
-            "its disk answers late. Its commits or reads take up to",
+            "its disk responds slowly. Its commits or reads take up to",
             "Check the disk, its I/O limits, and other programs that use it",
             "iostat -x 1 5",
         ),

@@ -100,7 +100,9 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),
-        Undrained::RecentlyStarted => format!("it started after epoch {epoch} had begun, and reports only later ones"),
+        Undrained::RecentlyStarted => {
+            format!("it started after epoch {epoch} had begun, so it can report only on later epochs")
+        }
         Undrained::Writes => format!("writes of epoch {epoch} are in progress"),
         Undrained::Hints(owner) => format!("it keeps hints of epoch {epoch} or earlier for {owner}"),
         Undrained::Store => "its store failed".to_owned(),
