@@ -179,7 +179,7 @@ export class DeleteOverruled extends MksError {
   override readonly reason = "DELETE_OVERRULED";
 }
 
-/** The key has the most siblings that a key may have. */
+/** The key has reached the limit on the number or total size of its siblings. */
 export class TooManySiblings extends MksError {
   override readonly reason = "TOO_MANY_SIBLINGS";
   override mayHaveHappened = true;

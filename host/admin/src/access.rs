@@ -89,8 +89,8 @@ impl AccessService {
             return Ok(());
         }
         Err(Fault::invalid(format!(
-            "a user named {name:?} was removed, and its certificates would be valid for the new one. Nothing was \
-             changed; choose another name, or revoke them with `mks cert revoke` and add --reuse-name"
+            "an earlier user named {name:?} was removed, and its certificates would be valid for a new user of that \
+             name. Nothing was changed; choose another name, or revoke them with `mks cert revoke` and add --reuse-name"
         )))
     }
 
@@ -141,7 +141,8 @@ impl Access for AccessService {
         let state = caller.state();
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
         self.handle.check_level(&state, ACCESS_LEVEL, "with users")?;
-        let change = request.into_inner().change.ok_or_else(|| Fault::invalid("the request names no change"))?;
+        let change =
+            request.into_inner().change.ok_or_else(|| Fault::invalid("the request does not specify any change"))?;
         let (change, token) = self.prepare(change).await?;
         self.propose(&caller, author, change, token).await
     }

@@ -41,7 +41,8 @@ pub(crate) async fn catalog(handle: &Handle, with_users: bool) -> Result<Catalog
 
 /// Decodes the users of a [`Catalog`].
 pub(crate) fn decode_users(users: &[u8]) -> Result<Access, Fault> {
-    let damaged = |_| Fault::invalid("the users of this backup are damaged, and none was added. Use another backup");
+    let damaged =
+        |_| Fault::invalid("the list of users in this backup is damaged, so no user was added. Use another backup");
     postcard::from_bytes(users).map_err(damaged)
 }
 
@@ -69,7 +70,8 @@ pub(crate) fn pack_fault(handle: &Handle, keyspace: KeyspaceId, error: OpError) 
     match cut.filter(|_| matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner)) {
         Some(Region { name, .. }) => {
             let message = format!(
-                "region {name:?} is not reachable, and a backup without `--without-region {name}` needs its writes: {}",
+                "region {name:?} is not reachable, and the backup needs its writes unless you pass `--without-region \
+                 {name}`: {}",
                 fault.message
             );
             Fault { message, ..fault }

@@ -34,8 +34,8 @@ const REREAD_PAUSE: Duration = Duration::from_millis(20);
 const EXCERPT_BYTES_MAX: usize = 256;
 /// A plan shows this number of a key's siblings.
 const EXCERPTS_MAX: usize = 4;
-const PARTIAL: &str = "it has only the first of the backup's siblings. Unless a client has chosen that value, an undo \
-                       was interrupted; then restore the key without --missing";
+const PARTIAL: &str = "it has only the first of the backup's siblings. Either a client wrote that value, or an earlier \
+                       undo was interrupted. In the second case, restore the key without --missing";
 
 /// The records of one call, and what to do with them.
 pub(crate) struct RestoreBatch {
@@ -190,7 +190,8 @@ fn request_id() -> Result<u128, Fault> {
 pub(crate) fn random_id() -> Result<u128, Fault> {
     let mut random = [0; 16];
     let drawn = rand::rngs::SysRng.try_fill_bytes(&mut random);
-    drawn.map_err(|error| Fault::new(Reason::Internal, format!("the system gives no random numbers: {error}")))?;
+    drawn
+        .map_err(|error| Fault::new(Reason::Internal, format!("can't get random numbers from the system: {error}")))?;
     Ok(u128::from_le_bytes(random))
 }
 

@@ -152,7 +152,7 @@ impl Repository {
             Ok(None) => Error::new(
                 ErrorKind::Foreign,
                 format!(
-                    "{} is no backup repository: it has \"{}\", but no {HEADER}",
+                    "{} is not a backup repository: it has \"{}\", but no {HEADER}",
                     self.url,
                     shown(other.unwrap_or_default())
                 ),
@@ -271,7 +271,8 @@ impl Repository {
     /// If there is none, or if any manifest is unreadable.
     pub fn latest<'a>(&self, listing: &'a Listing) -> Result<&'a Summary> {
         if let Some((_, error)) = listing.unreadable.last() {
-            let problem = format!("the latest backup is unknown, as one can't be read: {}", error.problem);
+            let problem =
+                format!("can't tell which backup is the latest, because one of them can't be read: {}", error.problem);
             return Err(Error::new(error.kind(), problem, "Name a backup that `mks backup list` shows"));
         }
         let problem = format!("there is no finished backup in {}", self.url);

@@ -113,7 +113,7 @@ pub enum Fence {
     Left(NodeId),
     #[error(transparent)]
     OldCopy(OldCopy),
-    #[error("a recovery has begun a new epoch log, which the next process of this node follows")]
+    #[error("a recovery has started a new epoch log, which this node will follow after it restarts")]
     Recovered,
     /// This node needs access control, and has learned only at its admission that the cluster has none.
     #[error("the cluster does not require a credential")]

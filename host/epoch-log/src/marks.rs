@@ -29,9 +29,10 @@ const SAVE_PAUSE: Duration = Duration::from_millis(100);
 /// A witness has refused this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the data directory of {node} is an old copy: {witness} has seen it store later writes. It comes from a snapshot, \
-     or its disk has lost synced data. It would bring back values that were overwritten or deleted since. Run \
-     `mks node rebuild {}` and start it again, or let a node with an empty data directory and a new id replace {node}",
+    "the data directory of {node} is an old copy: {witness} has seen it store later writes. Either it was restored \
+     from a snapshot, or its disk has lost synced data. Using it would bring back values that were overwritten or \
+     deleted since. Run `mks node rebuild {}` and start it again, or let a node with an empty data directory and a new \
+     id replace {node}",
     .node.0
 )]
 pub struct OldCopy {

@@ -302,7 +302,8 @@ impl RaftNetwork<TypeConfig> for Connection {
             // Report the refusal as `SnapshotMismatch`, because only that error makes openraft resend the whole
             // snapshot.
             Err(WireError::Refused(reason)) if got.offset > 0 => {
-                debug!(node = %self.target, reason, "a piece of a snapshot was refused: it is sent from the beginning");
+                debug!(node = %self.target, reason, "a chunk of a snapshot was refused, so the snapshot is sent again \
+                                                     from the beginning");
                 let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
                 Err(RPCError::RemoteError(RemoteError::new(self.target.0, RaftError::APIError(mismatch))))
             }

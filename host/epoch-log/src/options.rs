@@ -114,9 +114,9 @@ pub enum StartError {
     NoAccessControl,
     /// This node needs access control, and would create a cluster without it.
     #[error(
-        "other machines can reach this node, and a new cluster would not require a credential, so the node creates \
-         none. Set security.users = true, or let every machine read and delete all data with security.insecure = true \
-         (--insecure)"
+        "other machines can reach this node, and a new cluster would not require a credential, so the node refuses to \
+         create it. Set security.users = true, or let every machine read and delete all data with security.insecure = \
+         true (--insecure)"
     )]
     NoUsers,
     /// A seed node and this node's data directory belong to different clusters.
@@ -147,8 +147,8 @@ pub enum StartError {
     /// A seed refused to say whether it is in a cluster, so creating one is unsafe. This happens, for example, if this
     /// node lost the cluster key with its disk.
     #[error(
-        "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
-         the key of the cluster (--key-file), or remove the address from --join"
+        "{address} refuses to say whether it belongs to a cluster ({reason}), so this node will not create one. Give \
+         this node the cluster key (--key-file), or remove the address from --join"
     )]
     SeedRefused {
         /// The address of the seed node.
@@ -160,8 +160,8 @@ pub enum StartError {
     OldCopy(#[from] OldCopy),
     /// The data directory is a copy, and the member still runs on the original.
     #[error(
-        "{node} still runs at {address}, so this data directory is a copy of its own. The running node stays the \
-         member. To add a node, start it with an empty data directory and a new node id"
+        "{node} still runs at {address}, so this data directory must have been copied from that node. The running node \
+         remains the member. To add a node, start it with an empty data directory and a new node id"
     )]
     StillRuns {
         node: NodeId,

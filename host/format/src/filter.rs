@@ -134,15 +134,19 @@ fn parse(condition: &str) -> Result<(&str, &'static str, Vec<String>), String> {
         None => return Err(wrong(r#"has no value. For an empty string, write """#)),
         Some('=' | '<' | '>') => return Err(wrong("has an unknown comparison. Use one of = != < <= > >=")),
         Some('\'') => return Err(wrong("has a value in single quotes. Leave them out, or use double quotes")),
-        Some('"') if !is_json => return Err(wrong("has a value that begins with a quote, but is no JSON string")),
+        Some('"') if !is_json => return Err(wrong("has a value that begins with a quote, but is not a JSON string")),
         Some('"') => vec![text.to_owned()],
         Some(_) if is_json && is_equality => vec![text.to_owned(), quoted(text)],
         Some('-' | '0'..='9') if is_json => vec![text.to_owned()],
         Some(_) if has_further_condition(text) => {
-            return Err(wrong("seems to be several. Give each one its own where, or put the value in double quotes"));
+            return Err(wrong(
+                "looks like several conditions. Give each one its own where, or put the value in double quotes",
+            ));
         }
         Some(_) if !is_equality && resembles_number(text) => {
-            return Err(wrong("has no JSON number. Write it like 5 or 0.5, or put a string in double quotes"));
+            return Err(wrong(
+                "has a value that is not a valid JSON number. Write it like 5 or 0.5, or put a string in double quotes",
+            ));
         }
         Some(_) => vec![quoted(text)],
     };
@@ -174,7 +178,7 @@ fn pointer(text: &str) -> Result<&str, String> {
     match text.trim() {
         "" => Err("the name of a field is empty. Write it like /state".into()),
         pointer if pointer.starts_with('/') => Ok(pointer),
-        name => Err(format!("{name:?} is no JSON pointer. Write /{}", name.replace('.', "/"))),
+        name => Err(format!("{name:?} is not a JSON pointer. Write /{}", name.replace('.', "/"))),
     }
 }
 
@@ -230,9 +234,9 @@ mod tests {
             (&["/state='open'"], &[], "single quotes"),
             (&["/state=a", "/state=b"], &[], "twice"),
             (&[], &["/a,"], "is empty"),
-            (&["/n>.5"], &[], "no JSON number"),
-            (&["/n<=5,5"], &[], "no JSON number"),
-            (&["/n>=05"], &[], "no JSON number"),
+            (&["/n>.5"], &[], "not a valid JSON number"),
+            (&["/n<=5,5"], &[], "not a valid JSON number"),
+            (&["/n>=05"], &[], "not a valid JSON number"),
             (&["/state=open,/n=5"], &[], "its own where"),
             (&["/n>1 AND /n<5"], &[], "its own where"),
             (&[], &["/a /b"], "commas"),

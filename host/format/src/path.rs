@@ -20,7 +20,7 @@ pub fn resolve(path: &Path) -> Result<PathBuf, String> {
     }
     if let Ok(rest) = path.strip_prefix("~") {
         let home = env::home_dir().filter(|home| home.is_absolute());
-        return resolve(&home.ok_or("this user has no home directory for ~; write the whole path")?.join(rest));
+        return resolve(&home.ok_or("this user has no home directory for ~; write the full path")?.join(rest));
     }
     let missing = existing.and_then(|existing| path.strip_prefix(existing).ok()).unwrap_or(path);
     match mistake(&missing.to_string_lossy()) {
@@ -51,7 +51,7 @@ fn mistake(path: &str) -> Option<&'static str> {
     if path.split('$').skip(1).any(begins_variable) || path.split(['/', '\\']).any(is_windows_variable) {
         Some("has a variable, which mks does not expand; write its value")
     } else if path.starts_with('~') && path.contains('/') {
-        Some("has a ~ that mks does not expand; begin it with ~/, or write the whole path")
+        Some("has a ~ that mks does not expand; begin it with ~/, or write the full path")
     } else if path.contains("://") {
         Some("is a URL; write a path of this machine")
     } else if path.contains(":\\") || path.starts_with(".\\") || path.starts_with("\\\\") {

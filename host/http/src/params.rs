@@ -310,7 +310,12 @@ impl Params {
 /// Decodes a token from its base64url text. `name` is the query parameter or header that carried the token, for the
 /// error message.
 pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
-    let bad = |_| Fault::new(Reason::BadToken, format!("{name} is no token; send it whole, as an answer had it"));
+    let bad = |_| {
+        Fault::new(
+            Reason::BadToken,
+            format!("{name} is not a valid token; send it exactly as the response returned it"),
+        )
+    };
     context_text::from_text(text).map_err(bad)
 }
 

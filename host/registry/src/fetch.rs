@@ -41,7 +41,7 @@ pub(super) async fn fetch(
             Ok(()) => {
                 // The download has the wrong hash. Any member may have sent the corrupt chunk, so start over.
                 bytes.clear();
-                reason = format!("{address}: it sent something else");
+                reason = format!("{address}: it sent something other than the requested plugin");
             }
             Err(why) => reason = format!("{address}: {why}"),
         }

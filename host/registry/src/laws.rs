@@ -112,8 +112,8 @@ fn warning(coverage: &Coverage) -> Option<String> {
     if cases >= CASES_MIN {
         return coverage.gap().map(|gap| gap.to_string());
     }
-    let result = if coverage.gap().is_some() { "no law was checked" } else { "the check is weak evidence" };
-    Some(format!("the time sufficed for only {cases} histories, so {result}. Run `mks plugin check FILE --cases 1000`"))
+    let result = if coverage.gap().is_some() { "no law was checked" } else { "the check proves little" };
+    Some(format!("there was time for only {cases} histories, so {result}. Run `mks plugin check FILE --cases 1000`"))
 }
 
 /// The reports of this node's plugins. A restart loads plugins without a check, so the reports are also kept on disk.
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn few_histories_get_a_warning() {
         assert!(warning(&passed(0)).unwrap().contains("no law was checked"));
-        assert!(warning(&passed(CASES_MIN - 1)).unwrap().contains("weak evidence"));
+        assert!(warning(&passed(CASES_MIN - 1)).unwrap().contains("proves little"));
         assert_eq!(warning(&passed(CASES_MIN)), None);
     }
 

@@ -162,7 +162,7 @@ fn run(runner: &dyn ShadowRunner, shared: &ReplayState, queue: &Receiver<Replay>
         let findings = replay.run(runner, runner);
         let took = begin.elapsed();
         if let Some(error) = &findings.failure {
-            tracing::debug!(?plugin, %error, "a shadow plugin failed; nothing depends on it");
+            tracing::debug!(?plugin, %error, "a shadow plugin failed; requests are not affected");
             cooldowns.insert(plugin, Instant::now() + COOLDOWN);
         }
         shared.results.lock().record(&replay, findings, wall_ms());

@@ -56,7 +56,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let options = if last.adapter == Adapter::Memory {
         ensure!(
             !directory.exists(),
-            "{} contains data, which the engine memory would ignore. Name the adapter that wrote the data, or give \
+            "{} contains data, which the `memory` engine would ignore. Name the adapter that wrote the data, or give \
              this node another data directory",
             directory.display()
         );
@@ -94,7 +94,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
 fn load(sandbox: &Sandbox, link: &Link, config: &Config) -> anyhow::Result<OpenedAdapter> {
     let name = &link.adapter;
     let source = match name {
-        Adapter::Memory => bail!("the engine memory has no storage adapter"),
+        Adapter::Memory => bail!("the `memory` engine has no storage adapter"),
         Adapter::Fjall => AdapterSource::Builtin("fjall"),
         Adapter::Rocksdb => AdapterSource::Builtin("rocksdb"),
         Adapter::Compress => AdapterSource::Builtin("compress"),

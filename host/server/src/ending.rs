@@ -18,7 +18,7 @@ pub struct Insecure(StartError);
 
 /// The store has the order for a rebuild or a recovery, which the next process carries out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the next start of this node goes on with its rebuild or its recovery")]
+#[error("this node will continue its rebuild or recovery at its next start")]
 pub struct Restart;
 
 pub(super) fn start_error(error: StartError) -> anyhow::Error {

@@ -22,9 +22,9 @@ pub(super) async fn check_is_unexpected(config: &Config, store: &dyn Store, goss
     let Ok(heard) = tokio::time::timeout(LISTEN_FOR, mks::gossip::overhear(gossip)).await else { return Ok(()) };
     let (member, address) = heard.context("can't listen for gossip")?;
     bail!(
-        "{member} at {address} takes this node for a member of its cluster, and this data directory is empty: a second \
-         cluster would split your data. Check that the disk is mounted. If it is lost, run `mks node rebuild {}`, and \
-         start this node with --join {address}",
+        "{member} at {address} already knows this node as a member of its cluster, but this data directory is empty: a \
+         second cluster would split your data. Check that the disk is mounted. If it is lost, run `mks node rebuild \
+         {}`, and start this node with --join {address}",
         config.node.id.0
     )
 }

@@ -265,7 +265,8 @@ fn raft_options(
 ) -> RaftOptions {
     if config.node.accept_old_copy {
         tracing::warn!(
-            "node.accept_old_copy is on, so no witness refuses this data directory. Turn it off for the next start"
+            "node.accept_old_copy is on, so other nodes accept this data directory even if it is an outdated copy. \
+             Turn it off for the next start"
         );
     }
     let timers = Arc::clone(timers);

@@ -77,7 +77,10 @@ fn due_order(handle: &Handle, state: &State) -> Option<Order> {
     if state.rebuilds.requested.contains(&handle.node) {
         return Some(requested(false));
     }
-    let scrubbed = || turn::blocks_rebuilds(handle).then(|| "a damaged record has no whole copy".to_owned());
+    let scrubbed = || {
+        turn::blocks_rebuilds(handle)
+            .then(|| "a damaged record can't be restored, because no other replica is complete".to_owned())
+    };
     // A crash may have come between the turn and its order.
     let interrupted = || state.rebuilds.turns.contains(&handle.node).then(|| "a rebuild was interrupted".to_owned());
     let reason = handle.store_stats().damage.or_else(scrubbed).or_else(interrupted)?;
@@ -184,7 +187,10 @@ impl Rebuilder {
         let Sifted { withheld, doubtful } = sifted.context("can't finish the new store")?;
         info!(partitions, withheld, "the rebuild has begun: this node fetches what it lacks from the other owners");
         if doubtful > 0 {
-            warn!(doubtful, "no whole owner can confirm some of the salvaged records, so deleted keys may be back");
+            warn!(
+                doubtful,
+                "some recovered records can't be checked against a complete replica, so deleted keys may reappear"
+            );
         }
         self.lifecycle.copying.store(None);
         Ok(())

@@ -218,7 +218,7 @@ pub(super) fn complaints(storage: &Storage) -> Vec<Complaint> {
             _ if links.last().is_some_and(|last| last.adapter == Adapter::Memory) => out.push((
                 SHADOW,
                 format!(
-                    "is {adapter}, but the engine memory can't have a shadow; remove it, or name another engine in \
+                    "is {adapter}, but the `memory` engine can't have a shadow; remove it, or name another engine in \
                      storage.adapter"
                 ),
             )),

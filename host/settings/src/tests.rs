@@ -102,7 +102,7 @@ const BAD_FILES: &[(&str, &[&str])] = &[
     ("[storage]\nshadow = \"./no.wasm\"\n", &["mks.toml:2: storage.shadow names ./no.wasm", "no such file"]),
     (
         "[storage]\nadapter = \"memory\"\nshadow = \"fjall\"\n",
-        &["mks.toml:3: storage.shadow is fjall, but the engine memory can't have a shadow"],
+        &["mks.toml:3: storage.shadow is fjall, but the `memory` engine can't have a shadow"],
     ),
     (
         "[storage]\nadapter = [{ name = \"encrypt\", secrets = { key = \"no.key\" } }, \"fjall\"]\n",

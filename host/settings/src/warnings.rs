@@ -22,7 +22,10 @@ impl Config {
         }
         let has_join_flag = sources.flags.iter().any(|flag| flag.name == "--join");
         if has_join_flag && self.cluster.join.is_empty() && self.bootstraps() {
-            out.push("--join is empty, so a node without data creates a cluster and asks no other node".to_owned());
+            out.push(
+                "--join is empty, so a node without data creates a new cluster without checking whether one exists"
+                    .to_owned(),
+            );
         }
         let advertised = self.listen.advertise.as_ref().and_then(|host| host.parse::<IpAddr>().ok());
         if let Some(ip) = advertised.filter(IpAddr::is_unspecified) {
@@ -31,7 +34,7 @@ impl Config {
         if let Some(last) = self.storage.adapter.0.last().filter(|last| last.adapter == Adapter::Memory)
             && !(last.options.is_empty() && last.secrets.is_empty() && self.storage.options.is_empty())
         {
-            out.push("the options of the engine memory have no effect; remove them".to_owned());
+            out.push("the options of the `memory` engine have no effect; remove them".to_owned());
         }
         out.extend(self.audit_warning());
         for (name, target) in &self.backup.targets {

@@ -28,8 +28,8 @@ pub enum OpenError {
         process: Option<u32>,
     },
     /// The store can't be migrated, because this binary lacks the engine that wrote the store.
-    #[error("{} has data of {found}, an engine that is not part of this binary, so they can't be copied to {asked}. \
-        Start a binary that has both (`cargo build --release --features rocksdb`), or go back to {found}",
+    #[error("{} has data of {found}, an engine that is not part of this binary, so the data can't be copied to \
+             {asked}. Start a binary that has both (`cargo build --release --features rocksdb`), or go back to {found}",
         directory.display())]
     WrongEngine {
         directory: PathBuf,
@@ -39,9 +39,9 @@ pub enum OpenError {
         asked: Stack,
     },
     /// The stored values are encoded (encrypted, for example) in a format that no configured plugin can decode.
-    #[error("{} has data of {found}, and nothing that reads `{form}` is configured, so they can't be copied to \
-        {asked}. Name the old adapter and its secrets in storage.previous_adapters, and start again; or set \
-        storage.adapter back",
+    #[error("{} has data of {found}, and no configured adapter can read the format `{form}`, so the data can't be \
+             copied to {asked}. Name the old adapter and its secrets in storage.previous_adapters, and start again; or \
+             set storage.adapter back",
         directory.display())]
     NoReader {
         directory: PathBuf,
@@ -70,7 +70,8 @@ pub enum OpenError {
         free: u64,
     },
     /// The disk has too little free space for a new store beside the damaged one.
-    #[error("a rebuild copies what is readable in {}, so it needs {needed} bytes, and {free} bytes are free",
+    #[error("a rebuild needs space for a copy of the readable data in {}: {needed} bytes, but only {free} bytes are \
+             free",
         directory.display())]
     NoSpaceToRebuild {
         directory: PathBuf,

@@ -72,7 +72,7 @@ impl StoreMarker {
     /// Restores a damaged file, or adds the checksum. Call it once the store has opened, which confirms the marker.
     pub(crate) fn repair(&self, store: &Path) {
         if let Err(error) = self.write(store) {
-            tracing::warn!(%error, "the store's marker can't be written again; the next start tries it");
+            tracing::warn!(%error, "the store's marker can't be rewritten; the node will try again at its next start");
         }
     }
 

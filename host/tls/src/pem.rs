@@ -137,6 +137,9 @@ impl Identity {
 
     pub(crate) fn mismatch(&self) -> Error {
         let key = self.key.display();
-        Error::file(&self.cert, format!("does not match the private key {key}. Install both files of one holder"))
+        Error::file(
+            &self.cert,
+            format!("does not match the private key {key}. Install a certificate and a key that belong together"),
+        )
     }
 }

@@ -53,7 +53,7 @@ async fn the_memory_engine_does_not_start_beside_data_that_it_would_hide() {
     assert!(cluster.node_mut(1).terminate().success());
     cluster.reconfigure(1, &NodeSetup::founder(1).with_adapter("memory"));
     let log = cluster.node_mut(1).start_refused();
-    assert!(log.contains("the engine memory would ignore"), "{log}");
+    assert!(log.contains("the `memory` engine would ignore"), "{log}");
     cluster.reconfigure(1, &NodeSetup::founder(1));
     cluster.node_mut(1).start();
     cluster.node_mut(1).wait_ready();

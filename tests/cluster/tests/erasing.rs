@@ -118,7 +118,7 @@ async fn a_keyspace_switches_to_erasing_deletes_and_an_overruled_delete_stays_so
     assert_eq!(succeeds(&cluster, "mks get note -k drafts"), "a long text");
     succeeds(&cluster, "mks del note -k drafts");
     assert_starts_afresh(&cluster, "note");
-    fails(&cluster, "mks keyspace alter drafts --deletes resolve", "can't be taken back");
+    fails(&cluster, "mks keyspace alter drafts --deletes resolve", "can't be undone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

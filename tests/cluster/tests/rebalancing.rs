@@ -109,7 +109,10 @@ async fn fewer_copies_that_stop_writes_are_announced_and_can_be_taken_back() {
     let planned = json(&cluster, &["keyspace", "alter", "default", "--n", "2", "--plan"]).await;
     assert!(planned["plan"]["outages"][0].as_str().unwrap().ends_with("does not reach n3"), "{planned}");
     let altered = done(&cluster, &["keyspace", "alter", "default", "--n", "2"]).await;
-    assert!(altered.stderr.contains("OUTAGE: requests of keyspace \"default\" fail"), "{altered:?}");
+    assert!(
+        altered.stderr.contains("OUTAGE: with this change, requests to keyspace \"default\" will fail"),
+        "{altered:?}"
+    );
 
     let (address, client) = (cluster.node(1).client_address().to_string(), cluster.node(1).client());
     let advice = "keyspace alter default --n 3 --r 2 --w 2";

@@ -95,7 +95,7 @@ async fn a_change_of_n_can_be_planned_and_waited_for() {
         done(&cluster, &[&["--json"], &alter[..], &["--planned-in", &epoch, "--wait"]].concat()).await
     };
     let stale = by(epoch - 1).await;
-    assert!(stale.status != 0 && stale.stderr.contains("look at a new plan"), "{stale:?}");
+    assert!(stale.status != 0 && stale.stderr.contains("review a new plan"), "{stale:?}");
     let made: Value = serde_json::from_slice(&by(epoch).await.stdout).unwrap_or_default();
     assert_eq!((&made["n"], &made["next"]), (&2.into(), &Value::Null), "{made}");
 }
@@ -140,7 +140,7 @@ async fn n_falls_when_an_operator_shrinks_the_cluster_and_the_plan_says_so() {
     let mut cluster = Cluster::of(3);
     cluster.node_mut(3).kill();
     cluster.wait_down(3, &[1, 2]).await;
-    fails(&cluster, "mks node leave 3", "needs all members, but n3 is down");
+    fails(&cluster, "mks node leave 3", "requires all members to be up, but n3 is down");
     fails(&cluster, "mks node leave 3 --dead", "n = 3 owners");
     cluster.node_mut(3).start();
     cluster.wait_back(3).await;

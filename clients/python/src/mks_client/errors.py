@@ -177,7 +177,7 @@ class DeleteOverruled(Error):
 
 
 class TooManySiblings(Error):
-    """The key has the most siblings that a key may have."""
+    """The key has reached the limit on the number or total size of its siblings."""
 
     reason = "TOO_MANY_SIBLINGS"
     may_have_happened = True

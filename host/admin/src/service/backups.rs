@@ -73,8 +73,8 @@ impl AdminService {
         let change = match timing {
             None if options.as_ref().is_some_and(|options| *options != v1::BackupOptions::default()) => {
                 return Err(Fault::invalid(
-                    "options are set without timing, and a request without timing removes the schedule. Nothing was \
-                     changed; send both to change the options",
+                    "the request has `options` but no `timing`, and a request without `timing` removes the schedule. \
+                     Nothing was changed; send both to change the options",
                 ));
             }
             None => BackupChange::RemoveSchedule { target },
@@ -214,7 +214,8 @@ impl AdminService {
             signer_and_message(request);
         if early && (aborted || !opened_early.is_empty()) {
             return Err(Fault::invalid(
-                "early continues a restore, but aborted and opened_early end one. Nothing was changed; send two requests",
+                "`early` can't be combined with `aborted` or `opened_early`: it keeps the restore running, and they \
+                 end it. Nothing was changed; send two requests",
             ));
         }
         let mut keyspaces = std::collections::BTreeMap::new();

@@ -120,7 +120,7 @@ impl AdminService {
     ) -> Result<KeyspaceResponse, Fault> {
         let asked = named(request.keyspace)?;
         if asked != (KeyspaceDefinition { name: asked.name.clone(), ..KeyspaceDefinition::default() }) {
-            return Err(Fault::invalid("a request that accepts a loss takes no settings. Nothing was changed"));
+            return Err(Fault::invalid("a request can't both accept a loss and change settings. Nothing was changed"));
         }
         // Only a cluster whose members can all decode the entry has losses.
         let state = self.committed_state();
@@ -175,7 +175,7 @@ impl AdminService {
         let wanted = altered.keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
         let widens = altered.keyspace.n > state.ring_width();
-        let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
+        let note = || "the ring has too few owners per partition for this N, and must get more first".to_owned();
         let plan = self.plan_response(&state, &plan, widens.then(note).into_iter().collect());
         let plan = ChangePlan { outages: self.outages_of(&state, &altered).await?, ..plan };
         Ok(KeyspaceResponse { plan: Some(plan), ..altered.response(&state) })

@@ -58,8 +58,8 @@ impl AdminService {
             return Ok(());
         };
         let message = format!(
-            "keys would get fewer copies, and that needs all members, but {node} is down. Nothing was changed; start \
-             {node}, or replace it"
+            "this change lowers the number of copies, which requires all members to be up, but {node} is down. Nothing \
+             was changed; start {node}, or replace it"
         );
         Err(Fault::new(Reason::WrongMemberState, message))
     }
@@ -193,8 +193,8 @@ impl AdminService {
         let is_down = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
         let note = |change: &ChangeRequest| match change {
             ChangeRequest::Leave { node, dead: false } if is_down(node) => Some(format!(
-                "{node} does not answer gossip. Its partitions move, but it only leaves when it is back and has \
-                 handed over the data that only it holds. If it is lost for good: mks node leave {} --dead",
+                "{node} does not answer gossip. Its partitions will move, but it can leave only after it is back and \
+                 has handed over the data that only it holds. If it is lost for good: mks node leave {} --dead",
                 node.0
             )),
             _ => None,
@@ -238,7 +238,7 @@ fn notes_on_copies(state: &State, plan: &Plan) -> Vec<String> {
     let note = |((before, after), names): ((u8, u8), Vec<&str>)| {
         let (way, risk) = match after {
             _ if after > before => ("rises", ""),
-            1 => ("falls", ". A lost node then takes its keys along"),
+            1 => ("falls", ". Losing a node then loses the keys that it stores"),
             2 => ("falls", ". Requests then fail while one owner is down"),
             _ => ("falls", ""),
         };
@@ -279,7 +279,7 @@ fn partial_change_fault(granted: usize, changes: usize, fault: Fault) -> Fault {
 fn alive(node: NodeId) -> Fault {
     let message = format!(
         "{node} answers gossip, so it is not dead. To remove a running node, use `mks node leave {}`, which first \
-         moves its data. If the node is dead all the same, repeat the command with --force",
+         moves its data. If the node is really dead, repeat the command with --force",
         node.0
     );
     Fault::new(Reason::NodeAlive, message)

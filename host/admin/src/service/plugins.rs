@@ -153,8 +153,8 @@ impl AdminService {
         let (hash, plugin) = find_plugin(&self.latest(), &request.plugin)?;
         if !request.force && self.handle.plugins.is_filter_in_use(&self.latest(), hash) {
             let message = format!(
-                "reads or watches have recently used {} as their filter. Nothing was removed; move them to another \
-                 version and wait two epochs, or let them fail with `--force`",
+                "reads or watches have recently used {} as their filter. Nothing was removed; switch them to another \
+                 version and wait two epochs, or add `--force`, which makes them fail",
                 plugin.full_name()
             );
             return Err(Fault::new(Reason::PluginUsed, message));
@@ -180,8 +180,8 @@ impl AdminService {
             Some(Change::Shadow(keyspace)) => Entry::ShadowPlugin { plugin: hash, keyspace, on: true },
             Some(Change::ShadowOff(keyspace)) => Entry::ShadowPlugin { plugin: hash, keyspace, on: false },
             Some(Change::Release(false)) | None => {
-                let what =
-                    "the request names no change; set `quarantine` with a reason, `release`, `shadow` or `shadow_off`";
+                let what = "the request does not specify any change; set `quarantine` with a reason, `release`, \
+                            `shadow` or `shadow_off`";
                 return Err(Fault::invalid(what));
             }
         };
@@ -215,7 +215,9 @@ async fn receive_upload(
         let Some(InstallPluginRequest { total_bytes, piece, restored, base, parameters }) = piece else { break };
         if !base.is_empty() || !parameters.is_empty() {
             if base.is_empty() || total.is_some() || total_bytes > 0 || !piece.is_empty() {
-                return Err(Fault::invalid("parameters need a `base`, and that excludes chunks; nothing was kept"));
+                return Err(Fault::invalid(
+                    "a request with parameters must name a `base` plugin, and must not upload a file; nothing was kept",
+                ));
             }
             let parameters = fit_parameters(parameters.into_iter().collect(), mks_sandbox::parameters::BYTES_MAX);
             return Ok((bound_component(handle, &base, &parameters).await?, Arrival::New));

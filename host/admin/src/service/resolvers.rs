@@ -53,8 +53,8 @@ impl AdminService {
         let outcome = tokio::time::timeout(REPAIR_WAIT, repairs).await.unwrap_or_else(|_| Err(too_slow()));
         outcome.map(drop).map_err(|problem| {
             let message = format!(
-                "{problem}. Keyspace {keyspace:?} keeps its resolver, and what is repaired stays so; repeat the change \
-                 when `mks doctor` finds nothing"
+                "{problem}. Keyspace {keyspace:?} keeps its resolver, and the repairs made so far are kept. Repeat the \
+                 change when `mks doctor` reports no problems"
             );
             Fault::new(Reason::Unrepaired, message)
         })
@@ -69,7 +69,7 @@ impl AdminService {
         match last.try_fold(None, async |_, step| Ok(Some(step))).await? {
             Some(RepairProgress { left: 0, failed: 0, plugin_drift: 0, .. }) => Ok(()),
             Some(RepairProgress { left: 0, failed, plugin_drift, .. }) => {
-                Err(format!("{} comparisons with other owners did not end", failed + plugin_drift))
+                Err(format!("{} comparisons with other owners did not finish", failed + plugin_drift))
             }
             _ => Err("it has stopped".to_owned()),
         }

@@ -152,8 +152,8 @@ impl SweepWatch {
         let Some(partition) = left else { return Ok(if was_running { Next::CompactAgain } else { Next::Done }) };
         if let Some(disk) = stats.disk.filter(|disk| disk.free_bytes < disk.reserve_bytes / 2) {
             return Err(StoreError::Full(format!(
-                "a dropped keyspace still has records, and only {} bytes are free. The node deletes them in small \
-                 steps below {} bytes, and pauses below {}",
+                "a dropped keyspace still has records, and only {} bytes are free. With less than {} bytes free, the \
+                 node deletes them only in small steps, and with less than {} it pauses",
                 disk.free_bytes,
                 disk.reserve_bytes / 2,
                 disk.reserve_bytes / 6
@@ -180,7 +180,7 @@ fn compaction_failed(NodeId(node): NodeId, reclaimed_bytes: u64, error: &StoreEr
         }
         StoreError::Fatal(cause) => (cause, "Restart the node, and compact again"),
     };
-    let state = format!("It has freed {reclaimed_bytes} bytes, and other deleted data keeps its space");
+    let state = format!("It has freed {reclaimed_bytes} bytes, but the rest of the deleted data still takes up space");
     let lacks_space = matches!(error, StoreError::Full(_) | StoreError::MemoryFull(_));
     let reason = if lacks_space { Reason::NoSpace } else { Reason::Internal };
     Fault::new(reason, format!("the compaction of node {node} failed: {cause}. {state}. {remedy}"))

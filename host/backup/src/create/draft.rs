@@ -82,7 +82,7 @@ impl ManifestDraft {
     /// Lists the keyspaces with copies in these regions as lacking, and leaves out those that have no others.
     fn leave_out_regions(&mut self, names: &[String]) -> Result<()> {
         if let Some(name) = names.iter().find(|name| !self.catalog.regions.contains_key(*name)) {
-            let problem = format!("the cluster names no region \"{}\" for a backup to leave out", shown(name));
+            let problem = format!("the cluster has no region \"{}\" that a backup could leave out", shown(name));
             return Err(Error::invalid(problem, "`mks region list` shows the names"));
         }
         for Definition { id, name: keyspace, .. } in self.catalog.keyspaces.clone() {
@@ -91,7 +91,7 @@ impl ManifestDraft {
             let (away, asked): (Vec<_>, Vec<_>) = holding.partition(|name| names.contains(name));
             let reason = match (away.join(" and "), asked.is_empty()) {
                 (away, _) if away.is_empty() => continue,
-                (away, false) => format!("only the writes that region {away} has not passed on"),
+                (away, false) => format!("only the writes that region {away} has not yet replicated"),
                 (away, true) => {
                     self.remove(id);
                     format!("it is only in region {away}")
@@ -106,7 +106,7 @@ impl ManifestDraft {
     pub(crate) fn refresh_catalog(&mut self, now: &Catalog) -> Result<()> {
         for id in &now.restoring {
             let Some(keyspace) = self.remove(*id) else { continue };
-            let remedy = "Wait until `mks restore --status` reports the end";
+            let remedy = "Wait until `mks restore --status` shows that the restore has finished";
             self.check_not_named(&keyspace, "is being restored", remedy)?;
             self.lacking.push(Lacking { keyspace, reason: "it is being restored".into() });
         }

@@ -59,7 +59,10 @@ impl Repository {
         let began_ms = now_ms();
         let catalog = copier.catalog().await?;
         if options.name.is_none() || !options.without_regions.is_empty() {
-            return Err(Error::invalid("its segments need a name, and all regions", "Name it, or use no segments"));
+            return Err(Error::invalid(
+                "a backup in segments must have a name, and can't leave out regions",
+                "Name the backup and include all regions, or do not use segments",
+            ));
         }
         if !catalog.allows_format_3() {
             return Err(Error::invalid(

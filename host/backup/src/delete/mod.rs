@@ -157,7 +157,10 @@ impl Repository {
         let unreadable = self.visit_manifests(visit).await?;
         if !unreadable.is_empty() {
             let remark = |(name, error): (String, Error)| {
-                format!("no space was freed, as \"{name}\" may need any object: {}. Delete it too", error.problem)
+                format!(
+                    "no space was freed, because it is unknown which objects \"{name}\" needs: {}. Delete it too",
+                    error.problem
+                )
             };
             return Ok(Deleted { remarks: unreadable.into_iter().map(remark).collect(), ..Deleted::default() });
         }

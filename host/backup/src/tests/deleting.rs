@@ -256,7 +256,7 @@ async fn no_object_is_removed_while_a_manifest_is_unreadable() {
     cluster.back_up(&repository, "new").await.unwrap();
     repository.files.put("backups/new", "junk".into()).await.unwrap();
     let deleted = repository.delete("old").await.unwrap();
-    assert!(deleted.objects == 0 && deleted.remarks[0].contains("\"new\" may need"), "{deleted:?}");
+    assert!(deleted.objects == 0 && deleted.remarks[0].contains("which objects \"new\" needs"), "{deleted:?}");
     assert_eq!(repository.delete("new").await.unwrap().objects, 3);
 }
 

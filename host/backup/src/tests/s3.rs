@@ -109,7 +109,7 @@ async fn each_refusal_of_the_server_is_one_line_with_its_remedy() {
     let mut refused = vec![
         (Target { secret_key_file: server.file("hunter2"), ..target.clone() }, ErrorKind::Credential, "secret key"),
         (Target { access_key_file: server.file("unknown"), ..target.clone() }, ErrorKind::Credential, "does not know"),
-        (server.target(""), ErrorKind::Foreign, "no backup repository"),
+        (server.target(""), ErrorKind::Foreign, "is not a backup repository"),
     ];
     if server.weed.is_some() {
         let (access_key_file, secret_key_file) = (server.file("expired"), server.file("hunter2"));

@@ -48,7 +48,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let affected = match &self.affected {
             Affected::Records { keyspace, partition, records } => describe(keyspace, *partition, *records),
-            Affected::Index => "an index, which no restore needs".to_owned(),
+            Affected::Index => "an index, which restores do not need".to_owned(),
             Affected::Plugin(name) => format!("the plugin {name}"),
         };
         write!(f, "{}. Affected: {affected}. ", self.problem)?;

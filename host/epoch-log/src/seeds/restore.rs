@@ -76,7 +76,7 @@ fn without_leader(node: NodeId, copy: LogCopy, acknowledged: Option<Acknowledged
         .and_then(|own| own.last_log)
         .unwrap_or(LogId { index: applied.index + LOST_ENTRIES_MAX, ..applied });
     let lost = last.index.saturating_sub(applied.index);
-    warn!("this node is the only voter, and may have lost its latest changes of the configuration. See `mks epoch`");
+    warn!("this node is the only voter, and may have lost the latest configuration changes. See `mks epoch`");
     Arc::make_mut(&mut known.state).skip_lost_entries(node, lost);
     // No learner has an entry with this index, so each gets a snapshot.
     known.applied = Some(LogId { index: last.index + 1, ..last });
@@ -112,7 +112,7 @@ async fn ask_leader(
             Ok(Permit::Later { leader }) => {
                 let new = leader.filter(|leader| addresses.insert(leader.clone()));
                 answers.extend(new.map(|leader| ask(leader, Duration::ZERO)));
-                format!("{address} is no leader with a majority")
+                format!("{address} is not a leader that a majority follows")
             }
             Err(why) => why,
         };

@@ -103,7 +103,7 @@ impl VoteFile {
         }
         // Without the file, a rebuild asks the leader. With an outdated one, it would break a promise.
         all.write(directory, &entries_from(self.first_index.load(Ordering::Acquire))?).or_else(|error| {
-            tracing::debug!(%error, "the vote has no copy outside the store");
+            tracing::debug!(%error, "can't save a copy of this node's Raft vote outside the store");
             forget_vote(directory)
                 .map_err(|_| StoreError::Fatal(format!("the file `{FILE}` can't be written: {error}")))
         })

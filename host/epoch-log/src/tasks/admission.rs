@@ -65,7 +65,9 @@ pub(crate) async fn join(core: Arc<SharedLog>) {
     }
     let boot_id = core.boot_id;
     let kept = blocking(&core.options.store, move |store| confirm_boot_id(store, boot_id)).await;
-    let _ = kept.inspect_err(|error| warn!(%error, "the data directory still lists earlier starts of this node"));
+    let _ = kept.inspect_err(
+        |error| warn!(%error, "can't remove the ids of this node's earlier starts from the data directory"),
+    );
     let member = state.borrow().members.get(&core.options.node).map(|member| member.incarnation);
     info!(incarnation = member.map_or(0, |incarnation| incarnation.0), "the cluster has admitted this node");
     keep_addresses(&core).await;

@@ -38,7 +38,7 @@ pub(crate) async fn run(core: Arc<SharedLog>) {
         while let Some(answer) = answers.next().await {
             let Some(node) = answer else { continue };
             if let Err(error) = fetch(&core, node).await {
-                debug!(%node, %error, "the later cluster state of another member was not taken");
+                debug!(%node, %error, "can't adopt the newer cluster state of another member");
             }
         }
     }
@@ -70,13 +70,14 @@ async fn fetch(core: &SharedLog, from: NodeId) -> anyhow::Result<()> {
     if bytes.is_none() && core.state.borrow().members.contains_key(&core.options.node) {
         core.options.marks.note_removal();
     }
-    let fetched = AppliedState::decode(&bytes.context("it says that this node is no member")?)?;
+    let fetched = AppliedState::decode(&bytes.context("it says that this node is not a member")?)?;
     anyhow::ensure!(fetched.state.level <= core.options.level, "this release does not support its level");
     check_admissible(core, &fetched.state)?;
     let epoch = fetched.state.epoch.0;
     let machine = core.machine.clone();
     if blocking(&core.options.store, move |_| machine.adopt(fetched)).await? {
-        info!(%from, epoch, "this node hears no leader, and has taken a later cluster state from another member");
+        info!(%from, epoch, "this node has no contact with a leader, and has adopted a newer cluster state from \
+                             another member");
     }
     Ok(())
 }

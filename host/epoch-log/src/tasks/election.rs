@@ -28,9 +28,9 @@ pub(crate) async fn run(core: Arc<SharedLog>) {
         sleep(POLL_INTERVAL).await;
         let reason = reason_to_give_way(&core).await;
         match (core.leadership.gives_way.send_replace(reason.is_some()), reason) {
-            (false, Some(reason)) => warn!("this node gives way as the leader of the epoch log: {reason}"),
+            (false, Some(reason)) => warn!("this node is giving up the leadership of the epoch log: {reason}"),
             (true, None) if core.leader() == Some(core.options.node) => {
-                info!("this node no longer gives way as the leader of the epoch log")
+                info!("this node is no longer giving up the leadership of the epoch log")
             }
             _ => {}
         }
@@ -101,7 +101,9 @@ async fn campaign(core: &SharedLog) {
     if core.raft.with_raft_state(|_| ()).await.is_err() || !is_election_due(core) {
         return;
     }
-    info!("this node begins an election, because a majority of the voters hears no leader of the epoch log");
+    info!(
+        "this node starts an election, because a majority of the voters has no contact with a leader of the epoch log"
+    );
     // Both calls fail only if Raft has stopped, which fences this node. The second returns when the vote is stored.
     drop(core.raft.trigger().elect().await);
     drop(core.raft.with_raft_state(|_| ()).await);

@@ -90,8 +90,8 @@ async fn raise(core: &SharedLog, entry: Entry) {
         Ok((Ok(_), _)) => {
             info!(level = core.state.borrow().level, "the feature level has risen, because all members support it")
         }
-        Ok((Err(refusal), _)) => debug!("the feature level stays: {refusal}"),
-        Err(_) => debug!("the feature level stays: the change was not confirmed"),
+        Ok((Err(refusal), _)) => debug!("the feature level was not raised: {refusal}"),
+        Err(_) => debug!("the feature level was not raised yet: the change was not confirmed"),
     }
 }
 

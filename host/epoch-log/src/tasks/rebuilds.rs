@@ -41,7 +41,7 @@ pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
     let (identity, applied) = (core.identity(), core.machine.image());
     let written = tokio::task::spawn_blocking(move || file.write(&identity, &applied)).await;
     let Ok(Err(error)) = written else { return true };
-    tracing::debug!(%error, "the cluster state has no current copy outside the store");
+    tracing::debug!(%error, "can't update the copy of the cluster state outside the store");
     false
 }
 
@@ -58,7 +58,8 @@ pub(crate) async fn permit(core: &SharedLog, node: NodeId) -> Result<Permit, Cod
     }
     let state = core.state.borrow().clone();
     let Some(member) = state.members.get(&node) else {
-        let unknown = format!("{node} is no member of this cluster, so it can't be rebuilt. Empty its data directory");
+        let unknown =
+            format!("{node} is not a member of this cluster, so it can't be rebuilt. Empty its data directory");
         let is_removed = state.removed.contains_key(&node);
         return Ok(Permit::Refused(if is_removed { Refusal::Removed { node }.to_string() } else { unknown }));
     };

@@ -163,7 +163,7 @@ pub(crate) async fn recover(
     }
     let own = core.leader().map(|_| me);
     if let Some(node) = own.or_else(|| others.iter().find(|(_, one)| one.hears_leader).map(|(node, _)| *node)) {
-        return Err(later(format!("{node} still hears a leader of the epoch log")));
+        return Err(later(format!("{node} is still in contact with a leader of the epoch log")));
     }
     let first_survivor = survivors.first().copied().unwrap_or(me);
     let entry = Entry::Recover { recovery: Recovery { log: random_id().map_err(later)?, survivors, clock } };
@@ -173,7 +173,8 @@ pub(crate) async fn recover(
     let recovered = Arc::new(applied.await.map_err(later)??);
     if let Some(lost) = lost {
         if lost != silent {
-            let text = "other members answer than when the plan was made. Nothing was changed; look at a new plan";
+            let text = "the set of reachable members has changed since the plan was made. Nothing was changed; review \
+                        a new plan";
             return Err(Fault::new(Reason::StalePlan, text));
         }
         let first = first_of_new_log(&latest, Arc::clone(&recovered));

@@ -105,8 +105,8 @@ fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<
     let has_key = ["idempotency-key", "x-idempotency-key"].iter().any(|name| headers.contains_key(*name));
     if has_key && options.request_id.is_empty() {
         return Err(Fault::invalid(
-            "the header Idempotency-Key does not keep an operation from counting twice. Nothing was written; send \
-             each attempt with the same parameter request_id, and each retry with retried=true",
+            "the header Idempotency-Key does not prevent an operation from being applied twice. Nothing was written; \
+             send each attempt with the same parameter request_id, and each retry with retried=true",
         ));
     }
     Ok(())

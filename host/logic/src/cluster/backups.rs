@@ -182,7 +182,9 @@ impl BackupChange {
             Self::EndRestore { is_aborted, .. } | Self::EndRestoreWith { is_aborted, .. } => {
                 Some(if *is_aborted { "a restore was aborted" } else { "a restore was completed" }.to_string())
             }
-            Self::OpenEarly { .. } => Some("an incomplete restore opened its whole keyspaces".to_string()),
+            Self::OpenEarly { .. } => {
+                Some("an incomplete restore opened the keyspaces that it had fully restored".to_string())
+            }
             Self::Completed { .. } | Self::Failed { .. } | Self::Restored { .. } => None,
             Self::Saved { .. } | Self::Checked { .. } | Self::Begin { .. } | Self::FoundClone { .. } => None,
         }
@@ -351,7 +353,7 @@ impl State {
         if clock.ms().saturating_sub(*at_ms) > AHEAD_MAX_MS {
             return Err(Refusal::Invalid(format!(
                 "the backup of keyspace {:?} is more than a day ahead of this cluster's clock, so its revisions would \
-                 go back. Nothing was changed; correct the clocks",
+                 decrease. Nothing was changed; correct the clocks",
                 keyspace.name
             )));
         }

@@ -111,7 +111,9 @@ impl State {
         change: impl FnOnce(&mut Self) -> Result<Applied, Refusal>,
     ) -> Result<Applied, Refusal> {
         if self.level < COPIES_RULES_LEVEL {
-            return Err(Refusal::Order("some members run an earlier release, in which N never follows them".into()));
+            return Err(Refusal::Order(
+                "some members run an earlier release, in which N does not grow with the cluster".into(),
+            ));
         }
         rule.check(keyspace)?;
         let applied = change(self)?;
@@ -141,7 +143,7 @@ impl State {
         }
         if known.mode == KeyspaceMode::PlainErasing && !keyspace.mode.erases() {
             return Err(Refusal::Invalid(format!(
-                "the deletes of keyspace {:?} erase, and that can't be taken back. Nothing was changed; create a new \
+                "keyspace {:?} uses `--deletes erase`, and that can't be undone. Nothing was changed; create a new \
                  keyspace with `--deletes resolve`, and copy the data",
                 known.name
             )));

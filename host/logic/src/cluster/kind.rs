@@ -271,7 +271,7 @@ impl KeyspaceKind {
                 "put the value with the lifetime, after `mks keyspace alter NAME --deletes erase`",
             ),
             ErasingResolver => refused(
-                "was given a resolver with erasing deletes, but a touch needs a keyspace without one",
+                "has been given a resolver (with `--deletes erase`), and a touch works only without a resolver",
                 "put the value again with the lifetime. If the resolver prefers the old version, delete the key first",
             ),
             Siblings | MergeAtRead => refused(

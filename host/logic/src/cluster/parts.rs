@@ -245,7 +245,7 @@ impl Keyspace {
         }
         if ttl_ms > TTL_MS_MAX {
             return invalid(format!(
-                "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
+                "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no expiry"
             ));
         }
         if self.is_linearizable() {

@@ -368,7 +368,7 @@ impl State {
             }
             Entry::ReleasePlugin { plugin } => format!("plugin {} was released", named(plugin)?),
             Entry::ResumePlugin { plugin, .. } => {
-                format!("plugin {} runs again: the time of its quarantine is over", named(plugin)?)
+                format!("plugin {} runs again: its quarantine has expired", named(plugin)?)
             }
             Entry::ShadowPlugin { plugin, keyspace, on } => {
                 let shadows = if *on { "shadows" } else { "no longer shadows" };

@@ -23,7 +23,7 @@ pub enum Refusal {
     )]
     IdTaken { node: NodeId },
     /// The process that asked to join must stop, because a newer process has opened the same data directory.
-    #[error("another process has opened the data directory of {node} since, so this process must stop")]
+    #[error("another process has since opened the data directory of {node}, so this process must stop")]
     Superseded { node: NodeId },
     /// The node left the cluster.
     #[error(
@@ -33,16 +33,16 @@ pub enum Refusal {
     Removed { node: NodeId },
     /// The data directory is an old copy, such as a restored backup.
     #[error(
-        "the data directory of {node} is an old copy: the node has run since the copy was made. It would bring back \
-         values that were overwritten or deleted since. Run `mks node rebuild {}` and start it again, or let a node \
-         with an empty data directory and a new id replace {node}",
+        "the data directory of {node} is an old copy: the node has run since the copy was made. Using it would bring \
+         back values that were overwritten or deleted since. Run `mks node rebuild {}` and start it again, or let a \
+         node with an empty data directory and a new id replace {node}",
         .node.0
     )]
     RolledBack { node: NodeId },
     #[error("there is no member {node}; `mks node list` shows the members")]
     NodeUnknown { node: NodeId },
     /// The cluster's configuration has changed since the dry run that the operator saw.
-    #[error("the plan was made in epoch {}, and now it is {}. Nothing was changed; look at a new plan", seen.0, now.0)]
+    #[error("the plan was made in epoch {}, and the cluster is now in epoch {}. Nothing was changed; review a new plan", seen.0, now.0)]
     Stale {
         /// The epoch in which the operator's dry run was made.
         seen: Epoch,

@@ -174,8 +174,8 @@ impl TypeError {
     /// The error for a straddling state, after a keyspace has gone back to a version that does not export `trimming`.
     #[must_use]
     pub fn lacks_trimming() -> Self {
-        let text = "a delete has removed a part of this value, and this version of the data type can't tell which. \
-                    Alter the keyspace to a version that exports `trimming`, or delete the key";
+        let text = "a delete has removed a part of this value, and this version of the data type can't tell which \
+                    part. Alter the keyspace to a version that exports `trimming`, or delete the key";
         Self::Refused(text.into())
     }
 }

@@ -49,9 +49,9 @@ pub enum OpError {
     /// This node has just started, and may not coordinate writes yet. It waits until the epoch log assigns its
     /// incarnation number, and until it can check its clock against another member's.
     #[error(
-        "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
-         the epoch log, or for the clock of another node. This attempt changed nothing; send the request to another \
-         node"
+        "this node has just started and does not serve requests yet. It is waiting for its store to open, for the \
+         epoch log to admit it, or to compare its clock with another node's. This attempt changed nothing; send the \
+         request to another node"
     )]
     NotAdmitted,
     #[error("there is no keyspace with id {0}; nothing was done")]
@@ -95,7 +95,7 @@ pub enum OpError {
     ContextNeeded,
     /// The key has reached the maximum number or total size of siblings.
     #[error(
-        "the key has the most siblings that a key may have: {max}, or 16 MiB together. {}. {}",
+        "the key has reached the limit on siblings: {max}, or 16 MiB together. {}. {}",
         if *.acks == 0 && *.causal { "This attempt changed nothing".into() }
         else { alloc::format!("This write is on {acks} owners, and may be on others") },
         siblings_advice(*.causal)
@@ -107,8 +107,8 @@ pub enum OpError {
     /// The coordinator could not store the write locally. In a causal keyspace, that local write is needed to allocate
     /// the version's dot.
     #[error(
-        "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
-         the version. This attempt changed nothing; send the write to another node"
+        "the coordinator can't store this write itself ({refused}). In a causal keyspace, it must store the write \
+         first to assign the version's id. This attempt changed nothing; send the write to another node"
     )]
     NoDot { refused: String },
     /// No owner of the key can be reached from this node.
@@ -118,9 +118,9 @@ pub enum OpError {
     NoOwner,
     /// In a cluster with regions, no owner of a write's home region is both reachable and admitted by the epoch log.
     #[error(
-        "no owner in the region can coordinate the write. One that has restarted waits until a majority of the voters \
-         admits it, and this node reaches none that has kept running. This attempt changed nothing; try another node, \
-         or wait until the voters are reachable"
+        "no owner in the region can coordinate the write. All owners that this node can reach have restarted, and are \
+         waiting for a majority of the voters to admit them. This attempt changed nothing; try another node, or wait \
+         until the voters are reachable"
     )]
     NoAdmittedOwner,
     /// A request with the same id is still running on this node.
@@ -188,7 +188,8 @@ pub enum OpError {
     /// before the keyspace got this validator.
     #[error(
         "the validator of the keyspace refuses the value: {reason}. {}",
-        if *.retried { "This attempt wrote nothing. An earlier one may have, if the validator is new" }
+        if *.retried { "This attempt wrote nothing. An earlier attempt may have succeeded, if it ran before the \
+                        validator was set" }
         else { "Nothing was written" }
     )]
     ValueRefused { reason: String, retried: bool },
@@ -200,7 +201,7 @@ pub enum OpError {
         "the keyspace's resolver must decide which value the key {key} has, if any, but it {}. Nothing was changed; {}",
         if *.is_quarantined { "is in quarantine" } else { "has failed" },
         if *.is_quarantined { "release it with `mks plugin alter NAME --release`, or alter the keyspace to another version" }
-        else { "try again, and see `mks plugin logs NAME` if it lasts" }
+        else { "try again, and see `mks plugin logs NAME` if the error persists" }
     )]
     NoVerdict { key: String, is_quarantined: bool },
 }

@@ -100,7 +100,7 @@ pub enum SyncRefused {
     Busy,
     /// The requester asked for digests of the records up to a given epoch. The answering owner can't supply them,
     /// because its digests already include records of a later epoch.
-    #[error("it holds records of a later epoch, and has no digests without them")]
+    #[error("it holds records of a later epoch, and can't compute digests that leave them out")]
     Unready,
     /// The requesting node or the answering node does not own the partition, according to the answering node's ring.
     #[error("one of the two nodes does not own that partition")]

@@ -103,7 +103,7 @@ pub enum MoveError {
     Failed(NodeId),
     /// A partition move is incomplete, because its receiver failed to store some records. The field is the other node
     /// in the transfer.
-    #[error("some records were not taken by {0} or this node: a disk is full or fails, or a clock is wrong")]
+    #[error("some records could not be stored by {0} or this node: a disk is full or failing, or a clock is wrong")]
     Partial(NodeId),
     /// The other node resolves conflicts with another version of the plugin.
     #[error("{0} resolves conflicts with another version of the plugin: check the plugins of both nodes")]

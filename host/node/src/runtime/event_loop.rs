@@ -55,9 +55,10 @@ const GATHER_OUTPUT_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
 
-const FORKED: &str = "another node has other partition owners in the same epoch, so neither serves the other: one of \
-    them has applied the epoch log wrongly. It is the one that most nodes report with this line. Stop it, and replace \
-    it by a new node with an empty data directory (`mks node replace`)";
+const FORKED: &str = "another node has other partition owners in the same epoch, so the two nodes refuse each other's \
+                      requests. One of them has applied the epoch log incorrectly: it is the node that most other \
+                      nodes name in this log message. Stop it, and replace it with a new node with an empty data \
+                      directory (`mks node replace`)";
 
 /// Why the event loop exited.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,8 +71,8 @@ pub enum ExitReason {
     StoreBroken(String),
     /// The cluster has admitted a newer process with this node's id.
     #[error(
-        "another process has started with node id {0} since, so this one stops: there must never be two. Give each \
-         node its own id and data directory"
+        "another process has since started with node id {0}, so this one stops: two processes must never share an id. \
+         Give each node its own id and data directory"
     )]
     Fenced(NodeId),
 }

@@ -35,18 +35,18 @@ pub(super) enum Denial {
     #[error("authentication failed: security.blocked_file of this node lists the user or the credential")]
     Blocked,
     #[error(
-        "this node takes passwords and tokens from other machines only over TLS. Use TLS, and replace the credential: \
-         it was sent in plain text"
+        "this node accepts passwords and tokens from other machines only over TLS. Use TLS, and replace the \
+         credential: it was sent in plain text"
     )]
     PlainText,
     #[error(
         "authentication required, and only over TLS: use https://, or give the client the CA certificate (mks --tls-ca \
-         FILE), and then a credential"
+         FILE). Then send a credential"
     )]
     NeedsTls,
     #[error("too many failed logins for this user from this address. Wait a second, then try again")]
     Throttled,
-    #[error("this node checks too many passwords at the moment. This attempt changed nothing; try again")]
+    #[error("this node is busy checking other passwords. This attempt changed nothing; try again")]
     Busy,
 }
 

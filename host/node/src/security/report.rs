@@ -80,7 +80,8 @@ impl Security {
         let mut warnings = Vec::new();
         if self.misses_access_control() {
             let text = "access control is not on, so nodes with security.insecure = true serve every client. This node \
-                        lacks that setting: it still requires a credential of other machines, and will not start again";
+                        lacks that setting: it still requires a credential from other machines, and will not start \
+                        again once it stops";
             warnings.push(Code::Insecure.warn(text, "mks access on"));
         }
         let Some(tls) = self.tls.load_full() else { return warnings };

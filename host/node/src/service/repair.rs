@@ -38,7 +38,7 @@ pub fn after_hints(handle: Handle) -> RepairStream {
         while handle.view.load().peers.iter().any(|peer| peer.pending.count > 0) {
             tokio::time::sleep(VIEW_PERIOD).await;
         }
-        let busy = || stream::iter([Err(Status::unavailable("it is too busy, or stops"))]).boxed();
+        let busy = || stream::iter([Err(Status::unavailable("it is too busy, or is stopping"))]).boxed();
         start(&handle, None).await.unwrap_or_else(busy)
     };
     stream::once(repair).flatten().boxed()

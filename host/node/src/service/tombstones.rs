@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may decide about any later write";
+const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may affect the result of any later write";
 const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results";
 const QUARANTINED: &str = "its resolver is in quarantine";
 const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";

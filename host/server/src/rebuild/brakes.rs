@@ -19,11 +19,11 @@ const PERIOD_DAYS: u64 = 7;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Brake {
-    #[error("The node can't be rebuilt, because the engine memory has no files. Replace it")]
+    #[error("The node can't be rebuilt, because the `memory` engine has no files. Replace the node")]
     InMemory,
     #[error(
-        "The node does not rebuild itself, because its data directory does not tell its cluster. Run `mks storage \
-         rebuild` on its machine, and start it again"
+        "The node can't rebuild itself, because it can't tell from its data directory which cluster it belongs to. Run \
+         `mks storage rebuild` on its machine, and start it again"
     )]
     UnknownCluster,
     #[error(
@@ -32,13 +32,13 @@ pub(super) enum Brake {
     )]
     OldLevel,
     #[error(
-        "No other node has its data. To go on with the readable records, stop the node, run `mks storage rebuild` as \
-         its user, and start it again. Or restore a backup"
+        "No other node has its data. To continue with the readable records, stop the node, run `mks storage rebuild` \
+         as its user, and start it again. Or restore a backup"
     )]
     Alone,
     #[error(
         "The node has rebuilt itself {AUTOMATIC_MAX} times in {PERIOD_DAYS} days, so its disk is probably failing. \
-         Replace the disk, or not, and then run `mks node rebuild {}`",
+         Check the disk, and replace it if it is faulty. In either case, then run `mks node rebuild {}`",
         .0.0
     )]
     Repeated(NodeId),
@@ -46,11 +46,12 @@ pub(super) enum Brake {
         "The rebuild waits for disk space: {0}. Free some space, or give the node an empty disk and run `mks node rebuild`"
     )]
     NoSpace(OpenError),
-    #[error("The order to rebuild the store can't be written: {0}. Check the disk")]
+    #[error("The file that requests the rebuild can't be written: {0}. Check the disk")]
     Unwritable(io::Error),
-    #[error("The rebuild waits for {down}, which does not answer. `mks node rebuild {}` begins it at once", .node.0)]
+    #[error("The rebuild waits for {down}, which does not answer. `mks node rebuild {}` starts the rebuild without \
+             waiting", .node.0)]
     MemberDown { node: NodeId, down: NodeId },
-    #[error("The rebuild waits for that of {0}")]
+    #[error("The rebuild waits until {0} has finished its own rebuild")]
     OtherRebuild(NodeId),
     #[error("The rebuild waits for the epoch log: {0}")]
     NoTurn(ProposeError),

@@ -81,9 +81,9 @@ impl<'a> ScheduleTurn<'a> {
             Err(error) => return Err(error.into()),
         };
         bail!(
-            "{node} finds {found} in {}, although the schedule has saved {} there. Nothing was written. Check that the \
-             place is mounted, and is the same on all nodes. To begin a new repository, run `mks backup schedule \
-             {name} --off`, and set the schedule again",
+            "{node} finds {found} in {}, although the schedule has saved {} there. Nothing was written. Check that \
+             this location is mounted, and is the same on all nodes. To begin a new repository, run `mks backup \
+             schedule {name} --off`, and set the schedule again",
             target.url,
             last.name
         )
@@ -106,7 +106,8 @@ impl<'a> ScheduleTurn<'a> {
         repository.manifest(name).await.err().filter(|error| error.kind() == ErrorKind::NoBackup)?;
         tracing::warn!(
             name,
-            "the repository lacks the schedule's last backup. Unless you deleted that, this is an older copy"
+            "the repository lacks the schedule's last backup. Unless you deleted that, this is an older copy of the \
+             repository"
         );
         Some(format!("{name} {OLDER_COPY}"))
     }

@@ -69,7 +69,7 @@ fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     }
     bail!(
         "the data directory {shown} belongs to the user {owner}, and this command runs as {name}. Nothing was changed. \
-         Run it with `sudo -u {owner}`, or give the directory to this user for good: chown -R {caller} {shown}",
+         Run it with `sudo -u {owner}`, or make this user the owner of the directory: chown -R {caller} {shown}",
         owner = user_name(owner),
         name = user_name(caller),
     )

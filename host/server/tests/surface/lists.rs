@@ -220,8 +220,8 @@ async fn an_invalid_watch_or_one_over_the_limit_is_refused_with_the_cause() {
     for (request, word, piece) in [
         (WatchRequest::default(), "INVALID", "key is missing"),
         (WatchRequest { scope: 9, ..watch() }, "INVALID", "scope is 9"),
-        (WatchRequest { scope: Scope::Keyspace.into(), ..watch() }, "INVALID", "has a key"),
-        (WatchRequest { scope: Scope::PartitionKey.into(), ..watch() }, "INVALID", "has a sort key"),
+        (WatchRequest { scope: Scope::Keyspace.into(), ..watch() }, "INVALID", "must not set a key"),
+        (WatchRequest { scope: Scope::PartitionKey.into(), ..watch() }, "INVALID", "must not set a sort key"),
         (WatchRequest { segments: 2, ..watch() }, "INVALID", "segments"),
         (WatchRequest { show: Show::Count.into(), ..watch() }, "INVALID", "values or keys"),
         (WatchRequest { token: "nonsense".into(), ..watch() }, "BAD_TOKEN", "damaged"),

@@ -73,7 +73,7 @@ async fn parameters_need_level_7_and_a_plugin_that_takes_them() {
     let node = FakeNode::start().await;
     for (level, base, name, reason, text) in [
         (6, "highest-field", "field", "NOT_UPGRADED", "plugins with parameters"),
-        (7, "", "field", "INVALID", "need a `base`"),
+        (7, "", "field", "INVALID", "must name a `base`"),
         (7, "lww", "field", "INVALID", "takes no parameters"),
         (7, "highest", "field", "UNKNOWN_PLUGIN", "highest-field, json-schema"),
         (7, "highest-field", "Field", "INVALID", "can't be named"),

@@ -222,7 +222,7 @@ async fn a_node_that_restarts_alone_in_a_cut_names_the_cut() {
     cut_off(&node, 2..=6);
     edit_view(&node, |view| view.incarnation = Incarnation(0));
     let answer = ask(&node, "PUT", "/v1/keyspaces/default/keys/restarted").await;
-    for part in ["NO_OWNER", "has restarted", "is not reachable"] {
+    for part in ["NO_OWNER", "have restarted", "is not reachable"] {
         assert!(answer.text().contains(part), "{}", answer.text());
     }
     assert!(warning(&node, "REGION_CUT").unwrap().contains("\"us\""));

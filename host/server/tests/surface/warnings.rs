@@ -151,7 +151,10 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
 
 async fn of_rebuilds(seen: &mut Seen) {
     let node = FakeNode::start().await;
-    node.handle.lifecycle.rebuild_held.store(Some(Arc::new("The rebuild waits for that of n2".into())));
+    node.handle
+        .lifecycle
+        .rebuild_held
+        .store(Some(Arc::new("The rebuild waits until n2 has finished its own rebuild".into())));
     let loss = Loss { partitions: [PartitionId(1)].into(), nodes: [NodeId(2)].into(), epoch: Epoch(1) };
     node.log.edit(|state| {
         state.rebuilds.turns.insert(NodeId(2));

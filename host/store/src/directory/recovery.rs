@@ -94,7 +94,8 @@ impl KeptFiles {
     pub(crate) fn link(engine: &Path, kept: &Path) -> Self {
         match fs::create_dir(kept).and_then(|()| link_missing(engine, kept)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                tracing::warn!(%error, "the engine recovers without links that keep the files which it deletes");
+                tracing::warn!(%error, "can't create hard links to the engine's files, so any file that it deletes \
+                                        during its recovery is lost");
             }
             _ => {}
         }

@@ -79,7 +79,8 @@ impl Beacons {
             if found < synced {
                 let name = table.name();
                 return Err(StoreError::Corrupt(format!(
-                    "table {name} has lost synced writes: its last beacon is {found}, and {synced} was on the disk"
+                    "table {name} has lost synced writes: its last sync marker is {found}, but marker {synced} had \
+                     been synced to the disk"
                 )));
             }
             self.written.fetch_max(found, Ordering::AcqRel);

@@ -98,7 +98,7 @@ impl Reclaimer {
                 ReclaimWorker { engine: Arc::clone(&engine), shared: Arc::clone(&shared), space, bytes_per_second };
             let thread = thread::Builder::new().name("reclaim".into()).spawn(move || worker.run());
             if let Err(e) = &thread {
-                tracing::error!("deleted data keeps its space until the next start: {e}");
+                tracing::error!("the space of deleted data can't be freed until the next start: {e}");
                 shared.state.lock().failure = Some(StoreError::Fatal(format!("its thread could not be started: {e}")));
             }
             thread.ok()
@@ -279,7 +279,10 @@ impl ReclaimWorker {
         let mut has_blobs = false;
         while !self.shared.closing.wait(REQUEST_POLL) {
             if let Err(e) = self.engine.follow_free_space(&self.space) {
-                tracing::debug!(engine = self.engine.name(), "its own compactions were not paused or resumed: {e}");
+                tracing::debug!(
+                    engine = self.engine.name(),
+                    "the engine's own compactions could not be paused or resumed: {e}"
+                );
             }
             let free = self.space.level();
             let period = if free == FreeSpace::Enough && !has_blobs { CHECK_EVERY } else { CHECK_EVERY_LOW };
@@ -359,7 +362,7 @@ impl ReclaimWorker {
         match &outcome {
             Ok(()) => tracing::debug!(engine, freed, tables = ?compaction.plan.tables, "a compaction has ended"),
             Err(_) if self.shared.closing.wait(Duration::ZERO) => {}
-            Err(e) => tracing::warn!(engine, "a compaction failed, so deleted data keeps its space for now: {e}"),
+            Err(e) => tracing::warn!(engine, "a compaction failed, so the space of deleted data is not freed yet: {e}"),
         }
         if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
             self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);

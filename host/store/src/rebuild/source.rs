@@ -64,7 +64,7 @@ fn remains(home: &StoreDirectory<'_>, options: &Options) -> Result<Box<dyn Read>
     }
     let engine: Box<dyn Native> = match start_engine(options, &links, OpenMode::Damaged) {
         Err(StoreError::Corrupt(why) | StoreError::Fatal(why)) => {
-            tracing::warn!("the engine can read nothing of the damaged store: {why}");
+            tracing::warn!("the engine can't read any part of the damaged store: {why}");
             Box::new(Memory::default())
         }
         started => started.map_err(|e| home.store_error(e))?,

@@ -72,7 +72,7 @@ async fn only_changes_are_sent_and_each_fault_of_a_repository_is_named_in_one_li
     shell.fails("mks backup list --from repo --key-file other.key", 1, &["wrong backup key", "Nothing was changed"]);
     shell.fails("mks backup list --from repo", 2, &["encrypted"]);
     shell.fails("mks backup create --to repo", 2, &["--key-file", "--plain"]);
-    shell.fails("mks backup create --to photos --plain", 1, &["is no backup repository", "cat.jpg"]);
+    shell.fails("mks backup create --to photos --plain", 1, &["is not a backup repository", "cat.jpg"]);
     shell.fails("mks backup create first $REPO", 1, &["a finished backup has this name"]);
     shell.fails("mks export $REPO --keyspace other", 2, &["has no keyspace \"other\"; it has default"]);
 

@@ -112,7 +112,7 @@ async fn a_withheld_record_returns_if_the_last_whole_owner_cannot_read_its_copy(
     [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
     cluster.nodes().for_each(Node::start);
     assert_all_keys_return_in_doubt(&cluster).await;
-    assert!(cluster.node(3).log().contains("a damaged record has no whole copy"), "{}", cluster.node(3).log_tail());
+    assert!(cluster.node(3).log().contains("because no other replica is complete"), "{}", cluster.node(3).log_tail());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -52,8 +52,8 @@ fn of_missing_members(before: &State, after: &State, me: NodeId, reached: &BTree
     let stopped = Availability { home: before.regions.of(me), reached }.new_outages(before, after);
     let describe = |(id, partitions)| {
         Some(format!(
-            "requests of keyspace {:?} fail in {partitions} of {} partitions that serve without this change, as long as \
-             {me} does not reach {missing}",
+            "with this change, requests to keyspace {:?} will fail in {partitions} of {} partitions that work now, for \
+             as long as {me} does not reach {missing}",
             after.keyspaces.get(&id)?.name,
             after.partitions().count()
         ))

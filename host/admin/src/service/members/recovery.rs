@@ -79,8 +79,9 @@ fn notes(before: &State, after: &State) -> Vec<String> {
         Vec::from_iter(before.keyspaces.iter().filter(is_hit).map(|(_, keyspace)| keyspace.name.as_str()));
     if !linearizable.is_empty() {
         notes.push(format!(
-            "In these linearizable keyspaces, a held lock may look free, and a counter may repeat its numbers: {}. Stop \
-             the holders of locks first, and raise counters of ids afterwards. Revisions keep rising",
+            "In these linearizable keyspaces, a held lock may look free, and a counter may repeat its numbers: {}. \
+             Stop all lock holders before the recovery, and afterwards raise any counter that generates ids. Revisions \
+             keep rising",
             linearizable.join(", ")
         ));
     }
@@ -88,10 +89,10 @@ fn notes(before: &State, after: &State) -> Vec<String> {
     let access = if before.access.mode == Mode::Off {
         ""
     } else {
-        ". Revoke again what you have revoked since: it is valid again"
+        ". Credentials and rights that you revoked after that time may be valid again, so revoke them again"
     };
     notes.push(format!(
-        "The survivors know the configuration of {} UTC. Later changes may be missing{access}",
+        "The survivors have the configuration as of {} UTC. Later changes may be missing{access}",
         moment(since)
     ));
     let leaves = |node: &&NodeId| {
@@ -100,7 +101,7 @@ fn notes(before: &State, after: &State) -> Vec<String> {
     };
     notes.extend(before.members.keys().filter(leaves).map(|node| format!("{node} no longer leaves")));
     if let Some(step) = lowered_copies(after).into_iter().flat_map(|warning| warning.steps).next() {
-        notes.push(format!("N, R and W return by themselves as the cluster grows. {step}"));
+        notes.push(format!("N, R and W return to their earlier values automatically as the cluster grows. {step}"));
     }
     notes.push("Watchers are reset. The cluster keeps its id, users, plugins and backups".into());
     notes

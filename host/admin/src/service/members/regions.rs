@@ -127,7 +127,7 @@ impl AdminService {
                 })
             }
             RegionChange::Remove { dead: true, .. } => (!region.is_witness)
-                .then(|| format!("writes that region {name:?} has not passed to another region are lost")),
+                .then(|| format!("writes that region {name:?} has not yet replicated to another region are lost")),
             RegionChange::Remove { dead: false, .. } => {
                 let is_down = |node: NodeId| !self.seems_alive(then, node);
                 let node = then.regions.members_of(region.id).find(|node| then.has_living(*node) && is_down(*node))?;

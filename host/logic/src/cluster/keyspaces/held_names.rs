@@ -42,8 +42,8 @@ impl State {
         }
         if self.held_names.len() >= HELD_NAMES_MAX {
             return Err(Refusal::Invalid(format!(
-                "{HELD_NAMES_MAX} drops of keyspaces wait for members that are down, which is the limit. Nothing was \
-                 dropped; start these members, or declare them dead"
+                "{HELD_NAMES_MAX} dropped keyspaces are already waiting for members that are down, and that is the \
+                 limit. Nothing was dropped; start these members, or declare them dead"
             )));
         }
         let waits = self.members.keys().copied().filter(|node| self.has_living(*node)).collect();

@@ -36,7 +36,7 @@ impl CopiesRule {
     pub(in crate::cluster) fn check(self, keyspace: &Keyspace) -> Result<(), Refusal> {
         match self.goal() {
             Some(_) if keyspace.n > N_DEFAULT => {
-                Err(Refusal::Invalid(format!("an N that follows the cluster is at most {N_DEFAULT}")))
+                Err(Refusal::Invalid(format!("an N that grows with the cluster can be at most {N_DEFAULT}")))
             }
             Some(Copies { n, r, w }) => Keyspace { n, r, w, ..keyspace.clone() }.check(N_DEFAULT),
             None => Ok(()),

@@ -114,8 +114,8 @@ impl State {
     pub(super) fn check_has_grown_back(&self) -> Result<(), Refusal> {
         if self.lacks_region_copies() || !self.regions.exist() && !self.generation.copies.is_empty() {
             return Err(Refusal::Invalid(
-                "a recovery has lowered the number of copies, and a new region would keep it low. Nothing was changed; \
-                 first add the nodes that `mks doctor` asks for"
+                "a recovery has lowered the number of copies, and adding a region now would make the lower number \
+                 permanent. Nothing was changed; first add the nodes that `mks doctor` asks for"
                     .into(),
             ));
         }

@@ -43,8 +43,8 @@ impl State {
         let has_data = groups.iter().flat_map(|group| &group.members).any(|node| self.owns_anything(*node));
         if !has_data || recovery.log == 0 {
             return Err(Refusal::Invalid(
-                "no member that answers owns any data. Nothing was changed; start a member that does, or restore a \
-                 backup into a new cluster"
+                "none of the reachable members owns any data. Nothing was changed; start a member that does, or \
+                 restore a backup into a new cluster"
                     .into(),
             ));
         }

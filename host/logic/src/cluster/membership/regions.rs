@@ -194,7 +194,9 @@ impl State {
     ) -> Result<(), Refusal> {
         check_name("region", name)?;
         if name == ALL_REGIONS {
-            return Err(invalid(format!("a region can't be named {name:?}, because requests use that word for all")));
+            return Err(invalid(format!(
+                "a region can't be named {name:?}, because requests use that word to mean all regions"
+            )));
         }
         let is_up = |node: &NodeId| self.members[node].state == MemberState::Up;
         let takes_all = nodes.is_empty() && !self.regions.exist();
@@ -203,7 +205,7 @@ impl State {
         let id = match regions.named(name) {
             Some(region) if region.is_leaving => return Err(invalid(format!("region {name:?} is being removed"))),
             Some(region) if is_witness && !region.is_witness => {
-                return Err(invalid(format!("region {name:?} holds data, so it can't become a witness")));
+                return Err(invalid(format!("region {name:?} holds data, so it can't become a witness region")));
             }
             Some(region) => region.id,
             None if is_witness => Self::create_region(&mut regions, name, true, nodes.len())?,
@@ -222,7 +224,7 @@ impl State {
             }
         }
         if regions == self.regions {
-            return Err(Refusal::Order(format!("region {name:?} exists already, and lacks none of these members")));
+            return Err(Refusal::Order(format!("region {name:?} already exists and contains these nodes")));
         }
         for (_, member) in self.members.iter_mut().filter(|(node, _)| nodes.contains(node)) {
             member.state = MemberState::Up;
@@ -244,7 +246,7 @@ impl State {
         let follows = self.keyspaces.keys().any(|id| self.follows_cluster(*id));
         if follows && asked.is_none() && n < N_DEFAULT && nodes < N_DEFAULT.into() {
             return Err(invalid(format!(
-                "each region would keep fewer than {N_DEFAULT} copies of a key, also after it has grown. Give the \
+                "each region would keep fewer than {N_DEFAULT} copies of a key, even after you add nodes. Give the \
                  first region {N_DEFAULT} nodes, or accept that with `--copies {n}`"
             )));
         }
@@ -261,7 +263,7 @@ impl State {
 
     fn create_region(regions: &mut Regions, name: &str, is_witness: bool, nodes: usize) -> Result<RegionId, Refusal> {
         if is_witness && !regions.exist() {
-            return Err(invalid("the first region holds the data, so it can't be a witness".into()));
+            return Err(invalid("the first region holds the data, so it can't be a witness region".into()));
         }
         regions.check_space(is_witness)?;
         let needed = if is_witness { 1 } else { regions.copies };

@@ -320,7 +320,7 @@ fn a_ring_that_mixes_regions_is_refused() {
     let Some(Entry::Begin { requested_changes, ring }) = state.due() else { panic!("a ring is due") };
     let part = |region| ring.narrowed(3, |node| state.regions.of(node) == region);
     let swapped = Entry::Begin { requested_changes, ring: Ring::side_by_side(&[part(US), part(EU)]) };
-    check_refusal("the order differs", &state, &swapped, Why::Invalid("in their order"));
+    check_refusal("the order differs", &state, &swapped, Why::Invalid("in the order of the regions"));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::protocol::page::{Filter, Listed};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-const STATES_REPLACED: &str = "the filter changes values, but states of a data type can only be read whole";
+const STATES_REPLACED: &str = "the filter changes values, but the states of a data type can only be read unchanged";
 
 impl Found {
     /// What the filter gets of this key: one row for each sibling, and none for a deleted key.

@@ -323,8 +323,8 @@ impl Node {
 fn check_reach(request: &Request) -> Result<(), OpError> {
     let problem = match request.operation {
         _ if request.reach != Reach::All => return Ok(()),
-        Operation::Watch(_) => "a watch follows one region, in which the writes of all regions arrive",
-        _ if request.sloppy => "fallback nodes count only in one region, so a sloppy write can't wait for all",
+        Operation::Watch(_) => "a watch reads from one region, which receives the writes of all regions",
+        _ if request.sloppy => "fallback nodes count only in one region, so a sloppy write can't wait for all regions",
         _ => return Ok(()),
     };
     Err(OpError::Invalid(format!("{problem}. Nothing was done; do not ask for all regions")))

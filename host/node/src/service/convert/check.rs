@@ -53,8 +53,8 @@ pub(crate) fn allow_for_stall(handle: &Handle, fault: Fault) -> Fault {
     if fault.reason != Reason::UnknownKeyspace || !handle.view.load().speed.stalled.contains(&handle.node) {
         return fault;
     }
-    let message = "this node does not know the keyspace, and learns of no new one while its disk is stalled; this \
-                   attempt changed nothing. Ask another node";
+    let message = "this node does not know the keyspace, and can't learn of new keyspaces while its disk is stalled; \
+                   this attempt changed nothing. Ask another node";
     Fault::new(Reason::NoOwner, message)
 }
 
@@ -405,7 +405,8 @@ impl<'a> Checker<'a> {
         if token.is_empty() {
             return Ok(None);
         }
-        let message = "the session token is damaged, or of another cluster; nothing was done. Begin a new session";
+        let message =
+            "the session token is damaged, or belongs to another cluster; nothing was done. Begin a new session";
         let session = self.tokens.verify_session(self.state.cluster, token);
         session.map(|session| Some(Box::new(session))).ok_or_else(|| Fault::new(Reason::BadToken, message))
     }
@@ -481,7 +482,10 @@ impl<'a> Checker<'a> {
 
 fn at_item(position: usize, fault: Fault) -> Fault {
     Fault {
-        message: format!("item {position} of the batch: {}; this attempt started nothing of the batch", fault.message),
+        message: format!(
+            "item {position} of the batch: {}; this attempt started none of the batch's items",
+            fault.message
+        ),
         ..fault
     }
 }

@@ -115,8 +115,8 @@ pub fn start(
 pub fn enter(handle: &Handle) -> Result<Slot, Fault> {
     handle.scans.enter().map_err(|slots| {
         let message = format!(
-            "this node serves {slots} scans already, its limit (limits.scans_max); nothing was read. Try again \
-             later, or ask another node"
+            "this node is already serving {slots} scans, which is its limit (limits.scans_max); nothing was read. Try \
+             again later, or ask another node"
         );
         Fault::new(Reason::Busy, message)
     })

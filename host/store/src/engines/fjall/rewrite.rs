@@ -334,7 +334,9 @@ impl Rewrite<'_> {
             }
             // fjall declines a merge while one of its workers compacts some of the same files.
             if began.elapsed() > WAIT_MAX {
-                return Err(StoreError::Io(format!("the engine's own compactions left no gap for {WAIT_MAX:?}")));
+                return Err(StoreError::Io(format!(
+                    "the engine's own compactions have run without a pause for {WAIT_MAX:?}"
+                )));
             }
             self.pause(SNAPSHOT_POLL)?;
         }

@@ -123,7 +123,7 @@ impl RebuildChange {
     pub(in crate::cluster) fn history_text(&self, is_new_epoch: bool) -> Option<String> {
         match self {
             Self::Request { node } => Some(format!("{node} was asked to rebuild its store")),
-            Self::Cancel { node } => Some(format!("the request to rebuild {node} was taken back")),
+            Self::Cancel { node } => Some(format!("the request to rebuild {node} was cancelled")),
             Self::Begin { node, .. } => {
                 is_new_epoch.then(|| format!("{node} has a new store, and fetches what it lacks"))
             }

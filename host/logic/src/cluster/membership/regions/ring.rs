@@ -50,7 +50,9 @@ impl State {
         }
         parts.extend(self.needed_leaving_region().map(|region| self.places_of(region, base)));
         if *ring != Ring::side_by_side(&parts) {
-            return Err(Refusal::Invalid("the ring does not have the places of the regions in their order".into()));
+            return Err(Refusal::Invalid(
+                "the ring does not list the owners of each partition in the order of the regions".into(),
+            ));
         }
         Ok(())
     }

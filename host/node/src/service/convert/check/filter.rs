@@ -40,8 +40,8 @@ impl Checker<'_> {
         }
         let name: String = name.chars().take(128).collect();
         let message = format!(
-            "{name:?} is no installed filter; nothing was read. Use {DEFAULT_FILTER}, or the name@version of \
-             an inspector in `mks plugin list`"
+            "{name:?} is not an installed filter; nothing was read. Use {DEFAULT_FILTER}, or the name@version of an \
+             inspector in `mks plugin list`"
         );
         Err(Fault::new(Reason::UnknownPlugin, message))
     }

@@ -25,7 +25,7 @@ impl Checker<'_> {
         let (key, keyspace) = self.key(OperationKind::Range, key)?;
         if !key.sort_key.is_empty() {
             return Err(Fault::invalid(
-                "the key of a range has a sort key. Leave it out; prefix, start and end choose the sort keys",
+                "the key of a range must not have a sort key. Leave it out; prefix, start and end choose the sort keys",
             ));
         }
         for (what, bytes) in [("the prefix", Some(&prefix)), ("the start", start.as_ref()), ("the end", end.as_ref())] {
@@ -114,7 +114,8 @@ impl Checker<'_> {
         let boundary =
             cursor::decode(cursor::salt(self.state.cluster, filter), &span, false, next).map_err(bad_token)?;
         if boundary < span.start || boundary > span.end {
-            let message = "the page token lies outside of these bounds. Send it with the bounds of the page before";
+            let message =
+                "the page token lies outside of these bounds. Send it with the same bounds as the previous page";
             return Err(Fault::new(Reason::BadToken, message));
         }
         Ok(span.split(&boundary).1)

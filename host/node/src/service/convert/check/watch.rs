@@ -48,7 +48,9 @@ impl Checker<'_> {
     fn watched_partitions(self, key: &v1::Key, segment: u32, segments: u32) -> Result<Vec<Span>, Fault> {
         let (keyspace, _) = self.keyspace(OperationKind::Watch, &key.keyspace)?;
         if !key.partition_key.is_empty() || !key.sort_key.is_empty() {
-            return Err(Fault::invalid("a watch of a whole keyspace has a key; leave it out, or choose another scope"));
+            return Err(Fault::invalid(
+                "a watch of a whole keyspace must not set a key; leave it out, or choose another scope",
+            ));
         }
         let partitions = self.segment(segment, segments)?;
         let max = self.limits.watched_partitions_max;
@@ -68,7 +70,7 @@ impl Checker<'_> {
         let end = match scope {
             Scope::PartitionKey if !key.sort_key.is_empty() => {
                 return Err(Fault::invalid(
-                    "a watch of a partition key has a sort key; leave it out, or watch a prefix",
+                    "a watch of a partition key must not set a sort key; leave it out, or watch a prefix",
                 ));
             }
             Scope::PartitionKey | Scope::Prefix => prefix_end(&key.sort_key),
