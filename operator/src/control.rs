@@ -51,7 +51,8 @@ pub async fn run(client: Client, namespaces: &[String], defaults: Defaults, metr
             .run(reconcile, |_, never, _| match *never {}, Arc::clone(&context))
             .for_each(async |result| {
                 if let Err(controller::Error::QueueError(error)) = result {
-                    tracing::warn!(%error, "can't watch the stores; is the CRD installed, and has the operator its roles?");
+                    tracing::warn!(%error, "can't watch the stores; is the CRD installed, and does the operator have \
+                                            its RBAC roles?");
                 }
             })
     }))
@@ -68,7 +69,7 @@ async fn reconcile(cached: Arc<MyKeyStore>, context: Arc<Context>) -> Result<con
         tracing::warn!(
             namespace = cached.namespace(),
             store = cached.name_any(),
-            "a pass has failed, and is repeated: {error:#}"
+            "a reconciliation has failed, and will be retried: {error:#}"
         );
         PAUSE_FAILING
     });

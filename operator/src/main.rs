@@ -70,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
         }
     };
     tokio::select! {
-        () = lead => bail!("this replica could not renew its Lease, so it stops. The stores serve on"),
+        () = lead => bail!("this replica could not renew its Lease, so it stops. The stores keep serving"),
         _ = terminate.recv() => {}
     }
     election.release().await;

@@ -153,7 +153,10 @@ pub(crate) async fn problem_of(store: &Store, target: Option<&Target>) -> kube::
             return Ok(Some(format!("create the Secret {name} with the entry {entry}")));
         };
         if secret.labels().contains_key(STORE) {
-            return Ok(Some(format!("the Secret {name} belongs to a store, and is deleted with it. Name your own")));
+            return Ok(Some(format!(
+                "the Secret {name} belongs to a store, and is deleted with it. Name a Secret that you have created \
+                 yourself"
+            )));
         }
         if secret.data.is_none_or(|data| !data.contains_key(entry)) {
             return Ok(Some(format!("add the entry {entry} to the Secret {name}")));

@@ -22,7 +22,8 @@ pub(super) fn replace(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Dec
         if seen.pods.get(&gone).is_none_or(|pod| !matches!(pod.health, Health::Running | Health::Ready)) {
             return Some(Phase::Replacing.report(format!("waiting until the cluster sees that node {gone} is down")));
         }
-        let message = format!("node {gone} is in `lost`, but it answers. Stop its pod, or take it out of `lost`");
+        let message =
+            format!("node {gone} is listed in `lost`, but it still answers. Stop its pod, or remove it from `lost`");
         return Some(Phase::LostNodeAlive.report(message));
     }
     let message = format!("replacing node {gone}");

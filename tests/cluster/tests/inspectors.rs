@@ -174,7 +174,11 @@ async fn a_user_sets_a_validator_without_the_right_observe() {
     let version = installed["version"].as_str().unwrap();
     succeeds(&cluster, &as_ada(&format!("keyspace create orders --validator json-schema@{version}")));
     fails(&cluster, &as_ada("put k 1 -k orders"), "VALUE_REFUSED");
-    fails(&cluster, &as_ada("keyspace alter orders --ttl 1h --wait"), "only about --wait: the change was accepted");
+    fails(
+        &cluster,
+        &as_ada("keyspace alter orders --ttl 1h --wait"),
+        "Only --wait has failed: the change was accepted",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -26,7 +26,7 @@ pub(super) async fn change(client: &Client, change: Change, consent: Consent, ou
             let remedy = "Give another user the role admin first, or add --yes";
             return Err(Failure::Usage(format!("{RISK}. Nothing was changed. {remedy}")));
         }
-        let typed = output.ask(&format!("WARNING: {RISK}. To go on, type yes:"))?;
+        let typed = output.ask(&format!("WARNING: {RISK}. To continue, type yes:"))?;
         if !typed.eq_ignore_ascii_case("yes") {
             return Err(Failure::Usage("nothing was changed".into()));
         }

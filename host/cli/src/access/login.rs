@@ -76,7 +76,10 @@ pub(super) async fn change_password(client: &Client, output: &Output) -> Result<
     };
     let summary = client.access(Retry::Write, ask).await?.summary;
     output.result(&json!({ "changed": summary }), |_| {
-        format!("the password was changed, and your logins have ended; log in again with `mks login {}`", me.user)
+        format!(
+            "the password was changed, and your saved logins are no longer valid; log in again with `mks login {}`",
+            me.user
+        )
     })
 }
 

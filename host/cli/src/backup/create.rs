@@ -241,7 +241,7 @@ fn omissions(manifest: &Manifest, is_encrypted: bool) -> impl Iterator<Item = St
     let why = if is_encrypted { "you lack the right `users`" } else { "it is not encrypted" };
     let users = manifest.users.is_none().then(|| format!("the backup has no users, because {why}"));
     let hints = (manifest.hints > 0).then(|| {
-        format!("pending hints: {}. The backup may lack the writes among them that were sloppy", manifest.hints)
+        format!("pending hints: {}. The backup may lack sloppy writes that exist only as hints", manifest.hints)
     });
     users.into_iter().chain(hints)
 }

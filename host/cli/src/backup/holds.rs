@@ -41,8 +41,8 @@ pub(super) async fn take(
 ) -> Result<(), Failure> {
     if !repository.hold(manifest, holders).await? {
         output.remark(&format!(
-            "the repository can't be written, so it won't know of this restore. If that is interrupted, keep the \
-             backup, and repeat it as `mks restore {} ...`",
+            "the repository is not writable, so this restore can't protect its backup from deletion. If the restore is \
+             interrupted, keep the backup, and resume with `mks restore {} ...`",
             manifest.name
         ));
     }
@@ -69,7 +69,12 @@ pub(super) async fn check_delete(repository: &Repository, backup: &str, client: 
             _ if hold.holder.is_undo => return refuse(hold, "repeat that `mks restore` to finish it"),
             Some(restores) if restores.lists(hold) => return refuse(hold, "finish or abort that restore"),
             Some(restores) if restores.shows_all => {}
-            Some(_) => return refuse(hold, "delete it as a user with the right `observe`, who sees if that has ended"),
+            Some(_) => {
+                return refuse(
+                    hold,
+                    "delete it as a user with the right `observe`, who can see whether that restore has finished",
+                );
+            }
             None => return refuse(hold, "name a node of that cluster with --addr"),
         }
     }

@@ -110,8 +110,8 @@ fn time_of_day(text: &str) -> Result<u64, &'static str> {
 fn timing(every: Duration, at_ms: Option<u64>, keep: Option<u32>, kept: BackupTiming) -> Result<BackupTiming, Failure> {
     let every_ms = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
     if at_ms.is_some() && !fits_days(every_ms) {
-        let text = "with this period, backups would begin at other times each day. Nothing was changed; leave out \
-                    --at, or use whole days or a part of a day, such as 6h";
+        let text = "with this period, backups would begin at a different time each day. Nothing was changed; leave out \
+                    --at, or use a period of whole days, or one that divides a day evenly, such as 6h";
         return Err(Failure::Usage(text.to_owned()));
     }
     let offset_ms = at_ms.unwrap_or(kept.offset_ms).checked_rem(every_ms).unwrap_or(0);

@@ -315,7 +315,7 @@ async fn alter(
     check_regions(&definition, &altered)?;
     kind::check_deletes(&definition, &altered, output)?;
     if let Some(plan) = altered.plan.take() {
-        output.remark(&format!("{}To take the change back, set the earlier values again", outages_text(&plan)));
+        output.remark(&format!("{}To undo the change, set the earlier values again", outages_text(&plan)));
     }
     let behind = std::mem::take(&mut altered.waits);
     if how.wait {
@@ -335,8 +335,8 @@ async fn alter(
         return Ok(());
     }
     Err(Failure::Unfinished(format!(
-        "the keyspace {name} is altered, but node {} has not confirmed it. Until such a node hears of it, it keeps the \
-         old rules. Repeat the command to wait again",
+        "the keyspace {name} is altered, but node {} has not confirmed it. A node uses the old settings until it \
+         learns of the change. Repeat the command to wait again",
         behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )))
 }
@@ -348,7 +348,7 @@ async fn accept_loss(client: &Client, name: &str, output: &Output) -> Result<(),
         async move { admin.alter_keyspace(request).await }
     };
     let accepted = client.admin(Retry::Write, ask).await?;
-    output.result(&keyspace_json(&accepted), |_| format!("Accepted: keyspace {name} goes on with what is left"))
+    output.result(&keyspace_json(&accepted), |_| format!("Accepted: keyspace {name} continues with its remaining data"))
 }
 
 fn durability_name(definition: &KeyspaceDefinition) -> &'static str {

@@ -289,7 +289,7 @@ pub(super) async fn wait_for_submitted(
     until: &AwaitedChanges,
     output: &Output,
 ) -> Result<(), Failure> {
-    let state = "This error is only about --wait: the change was accepted, and goes on. See `mks moves`";
+    let state = "Only --wait has failed: the change was accepted, and continues. See `mks moves`";
     wait(client, until, output).await.map_err(|cause| Failure::Interrupted(Box::new(cause), state.to_owned()))
 }
 

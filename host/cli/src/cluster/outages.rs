@@ -22,7 +22,7 @@ pub(super) async fn confirm_outages(
         return Ok(());
     }
     let Some(plan) = plan().await.filter(|plan| !plan.outages.is_empty()) else { return Ok(()) };
-    let typed = output.ask(&format!("{}To make the change all the same, type yes:", outages_text(&plan)))?;
+    let typed = output.ask(&format!("{}To make the change anyway, type yes:", outages_text(&plan)))?;
     if matches!(typed.to_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }

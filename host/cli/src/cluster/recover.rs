@@ -92,8 +92,8 @@ async fn call(client: &Client, request: RecoverRequest) -> Result<Option<Recover
 fn confirm(plan: &str, is_confirmed: bool, output: &Output) -> Result<(), Failure> {
     if !is_confirmed && !stdin().is_terminal() {
         return Err(Failure::Usage(
-            "`mks recover` can't be taken back, and asks for a confirmation in a terminal. Nothing was changed; read \
-             `mks recover --plan`, and in a script add --yes"
+            "`mks recover` can't be undone, and asks for a confirmation in a terminal. Nothing was changed; read `mks \
+             recover --plan`, and in a script add --yes"
                 .into(),
         ));
     }
@@ -101,7 +101,7 @@ fn confirm(plan: &str, is_confirmed: bool, output: &Output) -> Result<(), Failur
     if is_confirmed {
         return Ok(());
     }
-    output.ask_for("recover", "This can't be taken back. To go on, type recover:")
+    output.ask_for("recover", "This can't be undone. To continue, type recover:")
 }
 
 async fn begin(client: &Client, plan: &RecoverResponse) -> Result<(), Failure> {
@@ -124,7 +124,7 @@ async fn pending(client: &Client, lost: &[u64]) -> Option<String> {
     match now {
         RecoverResponse { silent, is_needed, merging, .. } if !silent.is_empty() && (is_needed || merging > 0) => {
             let remedy = if is_needed { "repeat this command" } else { "run `mks node replace`" };
-            Some(format!("no answer from {}. Without a way to start that again, {remedy}", nodes(&silent)))
+            Some(format!("no answer from {}. If a restart is not possible, {remedy}", nodes(&silent)))
         }
         RecoverResponse { is_needed: true, .. } => restarts(),
         RecoverResponse { restarting, .. } if !restarting.is_empty() => {
@@ -150,7 +150,7 @@ async fn wait(client: &Client, lost: &[u64], output: &Output) -> Result<(), Fail
         if step != last {
             (last, since) = (step, Instant::now());
         } else if since.elapsed() > PROGRESS_WAIT {
-            let advice = "The recovery goes on; look at `mks doctor`, or repeat the command";
+            let advice = "The recovery continues; run `mks doctor`, or repeat the command";
             return Err(Failure::Unfinished(format!("no progress for ten minutes: {step}. {advice}")));
         }
         sleep(PAUSE).await;
@@ -197,8 +197,9 @@ fn plan_text(plan: &RecoverResponse, copy_of: Option<&String>) -> String {
     }
     lines.extend(copy_of.map(|cluster| {
         format!(
-            "This copy of cluster {cluster} then gets a new id, and loses its schedules. It can't add to the \
-             repositories of the original, users must log in again, and a lowered N stays"
+            "This copy of cluster {cluster} then gets a new id, and loses its schedules. It can't write to the \
+             original's backup repositories, users must log in again, and an N that the recovery lowered will not rise \
+             again automatically"
         )
     }));
     lines.join("\n")

@@ -180,7 +180,11 @@ fn list_text(list: &ListRegionsResponse) -> String {
         let _ = write!(text, "\nnodes without a region: {}", numbers(&list.without_region));
     }
     if !list.missing.is_empty() {
-        let _ = write!(text, "\nthe lag lacks the hints of nodes that did not report: {}", numbers(&list.missing));
+        let _ = write!(
+            text,
+            "\nthe lag does not include the hints of nodes that did not report: {}",
+            numbers(&list.missing)
+        );
     }
     text
 }

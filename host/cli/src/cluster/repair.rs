@@ -34,12 +34,12 @@ fn unfinished(done: &RepairProgress) -> Option<String> {
     match (failed, plugin_drift) {
         (0, 0) => None,
         (_, 0) => Some(format!(
-            "{failed} comparisons did not end: another owner is down, busy or in another epoch. The node repeats them by \
-             itself; to be sure, run `mks repair` again when `mks status` shows all nodes as alive"
+            "{failed} comparisons did not finish: another owner is down, busy or in another epoch. The node repeats \
+             them by itself; to be sure, run `mks repair` again when `mks status` shows all nodes as alive"
         )),
         _ => Some(format!(
-            "{plugin_drift} comparisons were not made: the other owner has other resolver code. `mks status` names the \
-             plugin; give all nodes the same version, then run `mks repair` again"
+            "{plugin_drift} comparisons were not made: the other owner runs a different version of the resolver. `mks \
+             status` names the plugin; give all nodes the same version, then run `mks repair` again"
         )),
     }
 }
@@ -70,7 +70,7 @@ mod tests {
         assert!(repair_text(&done).contains("70 records sent"));
         assert_eq!((&repair_json(&done)["mended"], unfinished(&done)), (&json!(1), None));
         let reason = unfinished(&RepairProgress { failed: 3, ..done }).unwrap();
-        assert!(reason.starts_with("3 comparisons did not end"), "{reason}");
+        assert!(reason.starts_with("3 comparisons did not finish"), "{reason}");
         let reason = unfinished(&RepairProgress { failed: 3, plugin_drift: 2, ..done }).unwrap();
         assert!(reason.starts_with("2 comparisons were not made"), "{reason}");
     }

@@ -141,7 +141,8 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
     });
     bar.finish_and_clear();
     if copied.is_err() && !had_order {
-        Order::withdraw(&options.directory).context("the copy has failed, and its order can't be removed")?;
+        Order::withdraw(&options.directory)
+            .context("the copy has failed, and the file that requests the rebuild can't be removed")?;
     }
     let copied =
         copied.map_err(anyhow::Error::from)?.context("an earlier rebuild has its copy ready; start the node")?;
@@ -152,7 +153,7 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
         }
         RebuildScope::Partitions(lost) if lost.is_empty() => (true, "No record is missing"),
         RebuildScope::Partitions(_) => (false, "Some records were not readable"),
-        RebuildScope::Everything => (false, "Any record may be missing, or be an earlier one"),
+        RebuildScope::Everything => (false, "Any record may be missing, or outdated"),
     };
     output.result(&json!({ "entries": entries, "complete": is_complete, "damaged_stores": aside }), |_| {
         format!("{entries} entries are in a new store. {text}. Start the node now, and then run `mks doctor`")
@@ -173,7 +174,7 @@ fn ensure_on_disk(config: &Config) -> anyhow::Result<()> {
     let engine = config.storage.adapter.0.last().map(|link| link.adapter.to_string());
     ensure!(
         engine.as_deref() != Some(Engine::Memory.name()),
-        "the engine memory stores nothing on disk; name another engine"
+        "the `memory` engine stores nothing on disk; name another engine"
     );
     Ok(())
 }

@@ -312,8 +312,9 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
         done.push(applied.map_err(|error| match done.len() {
             _ if args.items.len() == 1 => error.into(),
             count => {
-                let state =
-                    format!("That concerns the item {item:?}. Of the others, only the {count} before it took effect");
+                let state = format!(
+                    "This error is for the item {item:?}. Of the other items, only the {count} before it took effect"
+                );
                 Failure::Interrupted(Box::new(error.into()), state)
             }
         })?);

@@ -81,7 +81,10 @@ pub(crate) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
     while is_unsaved || args.limit.is_none_or(|limit| printed < limit) {
         let message = retry_while_busy(None, async || watch.next().await).await?;
         if message.reset && std::mem::take(&mut warns) && !output.is_json() {
-            output.remark("the watch was away too long to know all deletes; keys that exist are printed again");
+            output.remark(
+                "the watch was disconnected for too long and may have missed deletes; all existing keys are printed \
+                 again",
+            );
         }
         if message.reset || message.live != live || !message.changes.is_empty() {
             output.result(&watch_json(&message, detail), |_| lines(&message, detail))?;

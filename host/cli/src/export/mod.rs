@@ -170,7 +170,7 @@ impl ExportWriter {
         let saved = if args.resume {
             let text = std::fs::read(&path).with_context(|| {
                 format!(
-                    "can't read {}, which says how far the export was. Export again without --resume",
+                    "can't read {}, which records the progress of the export. Export again without --resume",
                     path.display()
                 )
             })?;
@@ -294,7 +294,7 @@ fn has_documents(data_type: &str) -> bool {
 /// Writes the first checkpoint and the header.
 fn begin(target: &mut ExportWriter, args: &ExportArgs, data_type: Option<&str>, output: &Output) -> anyhow::Result<()> {
     if target.saved.is_partial {
-        output.remark("this export has only some fields of each value, so it can't bring the values back");
+        output.remark("this export has only some fields of each value, so it can't be used to restore the values");
     }
     if args.states && data_type.is_none() {
         output.remark("--states changes nothing, because the keyspace has no data type");

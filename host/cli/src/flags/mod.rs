@@ -93,7 +93,7 @@ impl Invocation<'_> {
             remarks.extend(keyspace.check(self)?);
         }
         if self.name == "del" && self.matches.get_one::<String>("key").is_some_and(|key| key.contains('*')) {
-            remarks.push("mks: * is part of the key, and no wildcard; `mks list --prefix TEXT` finds keys".to_owned());
+            remarks.push("mks: * is part of the key, not a wildcard; `mks list --prefix TEXT` finds keys".to_owned());
         }
         Ok(remarks)
     }

@@ -33,7 +33,7 @@ pub(super) fn read(members: &RawFields<'_>) -> Result<EntryContent, String> {
     // The HTTP API has null for an empty value.
     let value = find(&members, "value").and_then(parse::<Option<String>>);
     let (Some(key), Some(value)) = (key, value) else {
-        return Err("is no entry of Consul, which has the texts \"key\" and \"value\". Try --format json".to_owned());
+        return Err("is not a Consul entry, which has the strings \"key\" and \"value\". Try --format json".to_owned());
     };
     let value = STANDARD.decode(value.unwrap_or_default());
     let value =

@@ -54,7 +54,7 @@ pub(super) fn read(members: &RawFields<'_>, options: &Options) -> Result<EntryCo
         return Err(INCREMENTAL.to_owned());
     }
     let item =
-        attributes(members).ok_or("is no item of DynamoDB, whose attributes name their types. Try --format json")?;
+        attributes(members).ok_or("is not a DynamoDB item, whose attributes name their types. Try --format json")?;
     if options.key.is_none() {
         let names = fields::names(&item);
         return Err(format!("does not say which attributes are its key. Choose from {names} with --key and --sort"));

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 /// The field of a response that lists its keys.
 pub(super) const LIST: &str = "kvs";
 const FIELDS: [&str; 6] = ["key", "value", "create_revision", "mod_revision", "version", "lease"];
-const LEASED: &str =
-    "some keys had a lease in etcd. The file lacks its end, so they got the lifetime of all other keys";
+const LEASED: &str = "some keys had a lease in etcd. The file has no lease expiry times, so they got the same lifetime \
+                      as all other keys";
 const EMPTY: &str = "some keys have no value in the file, and got an empty one. Was it written with --keys-only?";
 
 pub(super) fn is_entry(members: &RawFields<'_>) -> bool {
@@ -27,7 +27,7 @@ pub(super) fn has_next_page(envelope: &RawFields<'_>) -> bool {
 }
 
 pub(super) fn read(members: &RawFields<'_>) -> Result<EntryContent, String> {
-    let key = decoded(members, "key")?.ok_or("is no entry of etcd, which has a \"key\". Try --format json")?;
+    let key = decoded(members, "key")?.ok_or("is not an etcd entry, which has a \"key\". Try --format json")?;
     let value = decoded(members, "value")?;
     let is_empty = value.is_none();
     let is_leased = find(members, "lease").is_some_and(|lease| lease.trim_matches('"') != "0");

@@ -18,8 +18,8 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
 pub(super) fn members(text: &[u8]) -> Result<RawFields<'_>, String> {
     let text = std::str::from_utf8(text).map_err(|_| NOT_TEXT.to_owned())?;
     parse(text).ok_or_else(|| match serde_json::from_str::<IgnoredAny>(text) {
-        Ok(_) => "is no JSON object; each one needs a key and a value".to_owned(),
-        Err(error) => format!("is no JSON: {error}"),
+        Ok(_) => "is not a JSON object; each one needs a key and a value".to_owned(),
+        Err(error) => format!("is not valid JSON: {error}"),
     })
 }
 

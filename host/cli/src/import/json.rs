@@ -57,7 +57,7 @@ impl<'a> Object<'a> {
                 };
                 Ok(item(value, expiry(members)?))
             };
-            return siblings.ok_or("its siblings are no list of objects with values")?.iter().map(sibling).collect();
+            return siblings.ok_or("its siblings are not a list of objects with values")?.iter().map(sibling).collect();
         }
         let name = self.value_name();
         let value = if self.is_whole() { Some(compact(self.text)) } else { self.field(name, PutField::Value)? };
@@ -163,7 +163,7 @@ impl<'a> Object<'a> {
         if !self.options.decodes(part) {
             return value(raw, path).map(Some);
         }
-        let text: String = parse(raw).ok_or_else(|| format!("its {path:?} is no text, so it is not base64"))?;
+        let text: String = parse(raw).ok_or_else(|| format!("its {path:?} is not a string, so it is not base64"))?;
         decode_base64(text.as_bytes()).map(Some).map_err(|error| format!("its {path:?} is not base64: {error}"))
     }
 }
@@ -198,7 +198,7 @@ fn value(raw: &str, name: &str) -> Result<Bytes, String> {
 }
 
 fn base64(raw: &str, name: &str) -> Result<Bytes, String> {
-    let text = serde_json::from_str::<String>(raw).map_err(|_| format!("its \"{name}_base64\" is no text"))?;
+    let text = serde_json::from_str::<String>(raw).map_err(|_| format!("its \"{name}_base64\" is not a string"))?;
     STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("its \"{name}_base64\" is not base64: {error}"))
 }
 

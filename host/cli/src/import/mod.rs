@@ -397,7 +397,9 @@ impl Import<'_> {
                 output.remark(&format!("the bad lines are in {}; {advice}", path.display()));
             }
             if self.warnings.contains(objects::INCOMPLETE) {
-                return Err(Failure::Incomplete("the file lacks keys of its source".to_owned()));
+                return Err(Failure::Incomplete(
+                    "the file is an incomplete export: its source has more keys".to_owned(),
+                ));
             }
             return Ok(());
         }

@@ -86,7 +86,8 @@ fn a_bad_line_is_reported_and_later_lines_are_read() {
     let all = read(text);
     assert_eq!(all[1], Ok("b/=2".into()));
     let errors: Vec<&String> = all.iter().filter_map(|one| one.as_ref().err()).collect();
-    for (error, pieces) in errors.iter().zip([["line 1: ", "is no JSON"], ["line 3: ", "--key"], ["line 4: ", "null"]])
+    for (error, pieces) in
+        errors.iter().zip([["line 1: ", "is not valid JSON"], ["line 3: ", "--key"], ["line 4: ", "null"]])
     {
         assert!(pieces.iter().all(|piece| error.contains(piece)), "{error}");
     }
@@ -165,9 +166,9 @@ fn an_option_that_does_not_fit_the_file_is_refused() {
         (object, "--title-row none", "--title-row is for tables"),
         (object, "--format json --columns a,b", "--columns is for tables"),
         (object, "--format etcd --sort day", "Leave out --sort"),
-        (object, "--format consul", "no entry of Consul"),
+        (object, "--format consul", "not a Consul entry"),
         (object, "--format etcd", "not base64"),
-        (object, "--format dynamodb", "no item of DynamoDB"),
+        (object, "--format dynamodb", "not a DynamoDB item"),
         (object, "--base64 value", "not base64"),
         (object, "--base64 value --whole", "Use --value"),
         (r#"{"id":1}"#, "--key id --base64 value", "with --value"),
@@ -219,7 +220,7 @@ fn no_part_of_a_file_is_dropped_silently() {
         ("[{\"key\":\"a\",\"value\":1},\n", "line 2: the file ends before its array"),
         ("[{\"key\":\"a\",\"value\":1}]\n[{\"key\":\"b\",\"value\":2}]", "line 2: text follows"),
         ("{\"key\":\"a\",\"value\":1}\n/* open\n{\"key\":\"b\",\"value\":2}", "line 2: the comment is never closed"),
-        ("{\"key\":\"a\",\"value\":1}\n/{\"key\":\"b\",\"value\":2}", "line 2: is no JSON"),
+        ("{\"key\":\"a\",\"value\":1}\n/{\"key\":\"b\",\"value\":2}", "line 2: is not valid JSON"),
         ("key,value\na,1,\nb,1,5\n", "line 3: has 3 cells"),
         ("key,value\r\na,1\r\n\r\nb,1,5\r\n", "line 4: has 3 cells"),
         ("key,value\na,1\nb,\"open\nc,3\n", "line 3: has a quote that is never closed"),

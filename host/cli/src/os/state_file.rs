@@ -15,7 +15,7 @@ const MARK: &str = "mks-token ";
 pub(crate) fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     let write = || -> std::io::Result<()> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
-            return Err(std::io::Error::other("it is no regular file"));
+            return Err(std::io::Error::other("it is not a regular file"));
         }
         let mut new = NamedTempFile::new_in(path.parent().unwrap_or(path))?;
         new.write_all(content)?;

@@ -143,7 +143,7 @@ impl PluginUnderTest {
         let samples = inputs.samples.or_embedded(bytes)?;
         let config = inputs.adapter.config()?;
         if inputs.argument.is_some() && !matches!(plugin, Plugin::Inspector(_)) {
-            return Err(Failure::Usage("--argument is for inspectors, and this plugin is none".to_owned()));
+            return Err(Failure::Usage("--argument is for inspectors, and this plugin is not one".to_owned()));
         }
         let argument = text_or_file(inputs.argument.as_deref().unwrap_or_default())?;
         if matches!(plugin, Plugin::Resolver(_) | Plugin::DataType(_) | Plugin::Inspector(_)) {
@@ -184,7 +184,7 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let subject = PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.inputs)?;
     if let Some(failure) = subject.plugin.sample_failure() {
         output.remark(&format!(
-            "warning: the plugin's `sample` fails, so the check does without it: {}",
+            "warning: the plugin's `sample` fails, so the check runs without it: {}",
             readable(failure.as_bytes())
         ));
     }
@@ -298,7 +298,7 @@ fn check_laws(
     bar.finish_and_clear();
     let Passed { cases, refused, writes } = all.passed;
     if cases < wanted {
-        output.remark(&format!("the time was over after {cases} of {wanted} histories; for more, raise --seconds"));
+        output.remark(&format!("time ran out after {cases} of {wanted} histories; for more, raise --seconds"));
     }
     // The other gaps are no errors: a correct resolver may keep all versions, and one history may have no conflict.
     if let Some(gap @ (Gap::AllRefused | Gap::OneMeaning)) = all.gap() {

@@ -94,8 +94,8 @@ fn resolver(sandbox: &Sandbox, source: &str, bytes: &[u8]) -> Result<Box<Resolve
              version, and compare the findings"
         ))),
         _ => Err(Failure::Usage(format!(
-            "{source} is no resolver. To compare two versions of a data type, run one as a shadow: \
-             `mks plugin shadow`"
+            "{source} is not a resolver. To compare two versions of a data type, run one as a shadow: `mks plugin \
+             shadow`"
         ))),
     }
 }

@@ -122,7 +122,9 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let extension = args.output.as_deref().and_then(Path::extension).unwrap_or_default().to_ascii_lowercase();
     if OTHER_FORMATS.iter().any(|format| extension == *format) {
         let extension = extension.display();
-        return Err(Failure::Usage(format!("a component is no .{extension} file. Nothing was built; use NAME.wasm")));
+        return Err(Failure::Usage(format!(
+            "a component can't be written to a .{extension} file. Nothing was built; use NAME.wasm"
+        )));
     }
     let begin = Instant::now();
     let given = args.samples.read()?;

@@ -140,7 +140,14 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     line("state", &state_text(plugin));
     if let Some(PluginQuarantine { node, reason, since_epoch, ends }) = &plugin.quarantine {
         line("", &format!("since epoch {since_epoch}; node {node} reported: {reason}"));
-        line("", if *ends { "it ends by itself, once" } else { "it ends with `mks plugin alter --release`" });
+        line(
+            "",
+            if *ends {
+                "it ends automatically, but only this once"
+            } else {
+                "it ends with `mks plugin alter --release`"
+            },
+        );
     }
     if let Some(epoch) = plugin.armed {
         line("", &format!("keyspaces may use it since epoch {epoch}"));
@@ -244,7 +251,7 @@ mod tests {
             assert!(text.contains("QUARANTINE") && text.contains("node 2 reported: it trapped"), "{text}");
             assert!(text.contains("seats"), "{text}");
         }
-        assert!(show_text(&bad, 1).contains("ends by itself"));
+        assert!(show_text(&bad, 1).contains("ends automatically"));
         assert!(!installed_text(&bad, 1).contains("next:"));
         assert!(list_text(&ListPluginsResponse::default()).contains("mks plugin install"));
     }

@@ -50,7 +50,7 @@ pub(crate) fn context(text: &str) -> Result<Bytes, String> {
 /// A page token, as `mks range`, `mks list` and the HTTP port print it.
 pub(crate) fn token(text: &str) -> Result<Bytes, String> {
     context_text::from_text(text.as_bytes())
-        .map_err(|_| "this is no token of an earlier page: copy it whole".to_owned())
+        .map_err(|_| "this is not a token from an earlier page; copy the whole token".to_owned())
 }
 
 /// Formats a number of keys: `1 key`, `2 keys`.

@@ -42,7 +42,11 @@ pub enum Refusal {
     #[error("there is no member {node}; `mks node list` shows the members")]
     NodeUnknown { node: NodeId },
     /// The cluster's configuration has changed since the dry run that the operator saw.
-    #[error("the plan was made in epoch {}, and the cluster is now in epoch {}. Nothing was changed; review a new plan", seen.0, now.0)]
+    #[error(
+        "the plan was made in epoch {}, and the cluster is now in epoch {}. Nothing was changed; review a new plan",
+        seen.0,
+        now.0
+    )]
     Stale {
         /// The epoch in which the operator's dry run was made.
         seen: Epoch,

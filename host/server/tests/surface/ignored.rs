@@ -104,7 +104,7 @@ async fn no_field_of_an_operator_loses_against_another() {
         v1::UserSettings { name: "ada".into(), add_roles: roles.clone(), remove_roles: roles, ..Default::default() };
     let change = v1::ChangeAccessRequest { change: Some(Change::AddUser(user)) };
     for (status, cause) in [
-        (backup.schedule(with_token(&root(), schedule)).await.unwrap_err(), "without timing"),
+        (backup.schedule(with_token(&root(), schedule)).await.unwrap_err(), "without `timing`"),
         (backup.end_restore(with_token(&root(), end)).await.unwrap_err(), "two requests"),
         (access.change(with_token(&root(), change)).await.unwrap_err(), "both added and removed"),
     ] {

@@ -36,7 +36,7 @@ async fn a_restore_that_was_finished_by_keyspace_leaves_no_keyspace_out_of_a_lat
     let file = format!("repo/{}", shell.last_object("orders").0);
     shell.flip_byte(&file);
     shell.incomplete("restore monday $REPO --over");
-    assert!(shell.run("mks restore --status").stderr.contains("keyspace default is whole and open"));
+    assert!(shell.run("mks restore --status").stderr.contains("keyspace default is fully restored and open"));
     shell.flip_byte(&file);
     shell.succeeds(
         "mks restore monday $REPO --keyspace orders; mks put greeting wrong; mks restore monday $REPO --over",

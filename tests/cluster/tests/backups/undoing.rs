@@ -41,7 +41,11 @@ async fn a_deleted_prefix_comes_back_beside_a_writing_client_and_a_newer_value_s
     assert_eq!(counts(&shell.json("restore monday $REPO --keyspace orders --key k195")), [0, 1, 0, 0]);
     assert_eq!(shell.export("--keyspace orders"), old);
 
-    shell.fails("mks restore tuesday $REPO --keyspace orders --key k190", 3, &["no such key", "mks backup history"]);
+    shell.fails(
+        "mks restore tuesday $REPO --keyspace orders --key k190",
+        3,
+        &["none of the chosen keys", "mks backup history"],
+    );
     shell.fails("mks restore monday $REPO --prefix ''", 2, &["is empty"]);
     assert_eq!(shell.run("mks restore monday $REPO --key --plan --key greeting").status, 2);
     shell.fails("mks restore --at 2020-01-01 $REPO --key greeting", 1, &["2020-01-01"]);

@@ -129,7 +129,7 @@ fn a_path_may_begin_with_a_tilde_and_has_no_variables() {
     // An earlier release took the tilde literally, and its data must be found again.
     std::fs::rename(shell.0.path("home"), shell.0.path("~")).unwrap();
     shell.succeeds("backup verify --from=~/repository --key-file=~/backup.key");
-    shell.refuses("plugin build --output plugin.wasm.gz", "no .gz file");
+    shell.refuses("plugin build --output plugin.wasm.gz", "can't be written to a .gz file");
 }
 
 #[test]

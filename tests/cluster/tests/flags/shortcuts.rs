@@ -30,7 +30,7 @@ fn the_nearest_keyspace_counts_and_the_variable_narrows_no_backup() {
     let advice = shell.succeeds("MKS_KEYSPACE=other get key -k default").stderr;
     assert!(!advice.contains("`mks range key`"), "the advice would read the other keyspace: {advice}");
     assert!(shell.succeeds("MKS_KEYSPACE=other rm key --all").stderr.contains("other, from MKS_KEYSPACE"));
-    assert!(shell.succeeds("delete k*").stderr.contains("no wildcard"));
+    assert!(shell.succeeds("delete k*").stderr.contains("not a wildcard"));
     assert_eq!([shell.mks("get key").status, shell.mks("get key -k other").status], [0, 3]);
 
     let shown: Value = serde_json::from_slice(&shell.succeeds("keyspace show other --json").stdout).unwrap();

@@ -103,7 +103,7 @@ fn a_check_passes_when_its_time_is_over() {
         Ok(built) => mks_slow(&["plugin", "check", text(&built.sampled), "--cases=100000000", "--seconds=1"]),
         Err(reason) => return skipped("a_check_passes_when_its_time_is_over", reason),
     };
-    assert!(checked.status == 0 && checked.stderr.contains("the time was over"), "{checked:?}");
+    assert!(checked.status == 0 && checked.stderr.contains("time ran out"), "{checked:?}");
 }
 
 #[test]

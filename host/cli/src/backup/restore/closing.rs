@@ -68,7 +68,9 @@ pub(super) fn closed<'a>(status: &'a BackupStatus, ids: &RestoreIds) -> Vec<&'a 
 pub(super) async fn status(client: &Client, output: &Output) -> Result<(), Failure> {
     let BackupStatus { restores, opened_early, .. } = state::fetch(client).await?;
     for keyspace in opened_early.keys().collect::<BTreeSet<_>>() {
-        output.remark(&format!("keyspace {keyspace} is whole and open; a repeat of its incomplete restore skips it"));
+        output.remark(&format!(
+            "keyspace {keyspace} is fully restored and open; repeating the incomplete restore will skip it"
+        ));
     }
     output.result(&restores.iter().map(state::restore_json).collect::<Vec<_>>(), |_| {
         let lines: Vec<String> = restores.iter().map(state::restore_text).collect();

@@ -151,7 +151,7 @@ impl KeyspaceRestore<'_> {
             match install.await {
                 Ok(()) => installed.push(name),
                 Err(failure) if !is_needed => {
-                    self.output.remark(&format!("the restore goes on without the plugin {name}: {failure}"));
+                    self.output.remark(&format!("the restore continues without the plugin {name}: {failure}"));
                 }
                 Err(failure) if is_caused_by_plugin(&failure) => plan.skip_keyspaces_with(stored, &failure, missing),
                 Err(failure) => return Err(failure),
@@ -354,7 +354,8 @@ impl KeyspaceRestore<'_> {
             Err(_) => "The keyspaces may still be closed to clients".to_owned(),
         };
         let backup = &self.manifest.name;
-        let state = format!("{closed}. Repeat the restore of {backup} to go on, or end it with `mks restore --abort`");
+        let state =
+            format!("{closed}. Repeat the restore of {backup} to continue it, or end it with `mks restore --abort`");
         Failure::Interrupted(Box::new(failure), state)
     }
 }
@@ -389,7 +390,11 @@ fn loaded_text(loaded: &[LoadedKeyspace]) -> Vec<String> {
         lines.push("the counts leave out the keys that an earlier run has restored".to_owned());
     }
     if loaded.iter().any(|one| one.counts.overruled > 0) {
-        lines.push("overruled: the resolver preferred or merged in what these keys had. --as avoids that".to_owned());
+        lines.push(
+            "overruled: the resolver kept the current values of these keys, or merged them with the restored ones. To \
+             avoid that, restore into a new keyspace with --as"
+                .to_owned(),
+        );
     }
     lines
 }

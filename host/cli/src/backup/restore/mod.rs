@@ -137,7 +137,7 @@ async fn choose_backup(
     let backup = match (args.at, repeated) {
         (Some(at_ms), _) => backup_at(&listing, at_ms, keyspaces, repeated, output)?,
         (None, Some(repeated)) => {
-            output.remark(&format!("the unfinished restore goes on with its backup, {}", repeated.name));
+            output.remark(&format!("the unfinished restore continues with its original backup, {}", repeated.name));
             repeated
         }
         (None, None) => repository.latest(&listing)?,

@@ -239,7 +239,7 @@ impl<'a> RestorePlan<'a> {
             if is_in_use && must_be_empty {
                 return Err(refused(&format!(
                     "keyspace {name:?} has values. Nothing was changed; add --missing to restore only absent keys, or \
-                     --over to replace values, or restore beside it with --keyspace {} --as NEW",
+                     --over to replace values, or restore into a new keyspace with --keyspace {} --as NEW",
                     stored.definition.name
                 )));
             }
@@ -526,8 +526,8 @@ fn must_install(cluster: &ClusterSnapshot, plugin: &StoredPlugin, is_needed: boo
         None => Ok(true),
         Some(_) if !is_needed => Ok(false),
         Some(known) if known.hash != blake3::Hash::from(info.hash).to_hex().as_str() => Err(refused(&format!(
-            "the cluster has a plugin {name} with other code than that of the backup. Nothing was changed; remove it \
-             with `mks plugin remove {name}`, or create the keyspace with it before the restore"
+            "the cluster has a plugin {name} whose code differs from the one in the backup. Nothing was changed; \
+             remove it with `mks plugin remove {name}`, or create the keyspace with it before the restore"
         ))),
         Some(known) if known.quarantine.is_some() => Err(refused(&format!(
             "the plugin {name} is in quarantine. Nothing was changed; see `mks plugin show {name}`"

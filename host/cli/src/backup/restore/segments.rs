@@ -84,8 +84,10 @@ pub(super) async fn wait_for_earlier(
     output: &Output,
 ) -> Result<(), Failure> {
     let name = step.name();
-    let mut remark =
-        Some(format!("this segment of {name} is loaded; waiting for the earlier segments of the same count"));
+    let mut remark = Some(format!(
+        "this segment of {name} is loaded; waiting for the earlier segments, which must use the same total number of \
+         segments"
+    ));
     loop {
         match done_of(client, step, patience).await? {
             Some(done) if done >= count => return Ok(()),

@@ -181,14 +181,15 @@ impl KeyRestore<'_> {
     async fn release_holds(&self, holder: Holder, has_succeeded: bool) {
         let has_ended = |hold: &Hold| hold.holder == holder && (has_succeeded || hold.backup == self.manifest.name);
         if let Err(error) = self.repository.release(has_ended).await {
-            self.output.remark(&format!("the backup stays held until this command is repeated: {error}"));
+            self.output
+                .remark(&format!("the backup stays protected from deletion until this command is repeated: {error}"));
         }
     }
 
     fn too_new(&self, absent: u64) -> Failure {
         let text = format!(
-            "Backup {} has nothing to bring back, and in it {absent} of these keys are deleted or expired already. \
-             Nothing was changed; name a backup from before the mistake, which `mks backup history` shows",
+            "Backup {} has nothing to restore: {absent} of these keys were already deleted or expired in it. Nothing \
+             was changed; name a backup from before the mistake, which `mks backup history` shows",
             self.manifest.name
         );
         Failure::Interrupted(Box::new(Failure::NotFound), text)
@@ -234,7 +235,8 @@ impl KeyRestore<'_> {
                 Err(failure) if self.is_plan || report.counts.is_empty() && is_denied(&failure) => return Err(failure),
                 Err(failure) => {
                     let state = format!(
-                        "Some keys may be restored. The keyspace is open; to go on, repeat the command for the backup {}",
+                        "Some keys may be restored. The keyspace is open; to continue, repeat the command for the \
+                         backup {}",
                         self.manifest.name
                     );
                     return Err(Failure::Interrupted(Box::new(failure), state));
@@ -277,7 +279,7 @@ impl KeyRestore<'_> {
         let backup = format!("backup {} of {} UTC", self.manifest.name, units::moment(self.manifest.began_ms));
         if report.missing.is_empty() && report.counts.keys().all(|kind| *kind == Kind::Absent) {
             let text = format!(
-                "In {backup}, no such key of {keyspace} has a value that has not expired. Nothing was changed; `mks \
+                "In {backup}, none of the chosen keys of {keyspace} has an unexpired value. Nothing was changed; `mks \
                  backup history` shows a key in each backup"
             );
             return Err(Failure::Interrupted(Box::new(Failure::NotFound), text));
@@ -307,7 +309,8 @@ impl KeyRestore<'_> {
         let counts =
             counts.map(|(kind, name, _)| format!("{} {name}", report.count(*kind))).collect::<Vec<_>>().join(", ");
         if !self.is_plan {
-            let overruled = "\noverruled: the resolver preferred or merged in a delete or another value";
+            let overruled =
+                "\noverruled: the resolver kept a delete or another value, or merged it with the restored one";
             return format!(
                 "keys of {backup}: {counts}{}",
                 if report.count(Kind::Overruled) > 0 { overruled } else { "" }

@@ -27,7 +27,7 @@ pub(crate) struct RebuildArgs {
 pub(super) async fn rebuild(client: &Client, args: &RebuildArgs, output: &Output) -> Result<(), Failure> {
     let RebuildArgs { node, wait, cancel } = *args;
     let (action, state, text) = match (wait, cancel) {
-        (_, true) => (RebuildAction::Cancel, "cancelled", format!("The request to rebuild node {node} is taken back")),
+        (_, true) => (RebuildAction::Cancel, "cancelled", format!("The request to rebuild node {node} is cancelled")),
         (true, _) => (RebuildAction::Unspecified, "done", format!("Done: node {node} is rebuilt")),
         _ => (
             RebuildAction::Unspecified,

@@ -48,7 +48,10 @@ impl Findings {
         let each: Vec<Tried> = rows.iter().map(try_alone).collect();
         bar.finish_and_clear();
         if argument.is_empty() && each.iter().any(|tried| matches!(tried.finding, Ok(Finding::Replace(_)))) {
-            remark("warning: the plugin replaces a value without an argument. As a validator, it would fail that put");
+            remark(
+                "warning: the plugin replaces a value although it was given no argument. As a validator, it would fail \
+                 that put",
+            );
         }
         let fault = match each.iter().position(|tried| tried.finding.is_err()) {
             Some(at) => Some(format!("the plugin fails on value {}", at + 1)),
@@ -120,7 +123,9 @@ fn batch_fault(inspector: &Inspector, argument: &[u8], rows: &[InspectedRow], al
     };
     let differs = |(finding, tried): (&Finding, &Tried)| tried.finding.as_ref() != Ok(finding);
     let number = together.iter().zip(alone).position(differs)? + 1;
-    Some(format!("value {number} gets another finding in a call with other rows; decide about each row on its own"))
+    Some(format!(
+        "value {number} gets a different result in a call with other rows; the plugin must judge each row on its own"
+    ))
 }
 
 /// Measures a validator's call and a filter's, each for about the duration `each`.

@@ -18,7 +18,7 @@ pub(crate) fn component(file: &Path, world: Option<World>) -> Result<Vec<u8>> {
     );
     ensure!(
         Parser::is_core_wasm(&bytes),
-        "{shown} is no WebAssembly module. Name the .wasm file of your compiler, or the directory of a plugin"
+        "{shown} is not a WebAssembly module. Name the .wasm file of your compiler, or the directory of a plugin"
     );
     let mut module = Module::parse(bytes)?;
     check_imports(&module)?;

@@ -38,7 +38,7 @@ fn target_of(manifest: &str) -> Result<Target> {
     let known = [Target::Wasi, Target::Bare];
     known.into_iter().find(|target| named.as_str() == Some(target.name())).with_context(|| {
         let known = known.map(Target::name).join(" or ");
-        format!("`metadata.mks.target` in Cargo.toml is no target for plugins. Nothing was built; use {known}")
+        format!("`metadata.mks.target` in Cargo.toml is not a target for plugins. Nothing was built; use {known}")
     })
 }
 

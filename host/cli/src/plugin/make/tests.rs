@@ -226,7 +226,7 @@ fn one_error_names_all_exports_that_do_not_fit() {
 fn files_that_are_no_usable_module_are_refused_with_advice() {
     let whole = compiled(&source("", ""));
     for (bytes, expected) in [
-        (b"(module)".to_vec(), "is no WebAssembly module"),
+        (b"(module)".to_vec(), "is not a WebAssembly module"),
         (whole[..whole.len() / 2].to_vec(), "compile it again"),
         (compiled("(component)"), "is a component already"),
         (compiled(&source(r#"(import "env" "abort" (func))"#, "")), "imports env.abort"),
