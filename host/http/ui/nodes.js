@@ -104,7 +104,7 @@ function regionTable({ regions: all, node, region: own, missing, without_region 
     h("span", {}, h("b", {}, region.name), h("small", {}, region.name === own && "this node")),
     reach(region),
     h("span", { class: "wrap" }, names(region.members)),
-    h("span", { class: "wrap" }, region.witness ? "none: a witness" : region.keyspaces.join(", ") || "-"),
+    h("span", { class: "wrap" }, region.witness ? "none: a witness region" : region.keyspaces.join(", ") || "-"),
     region.round_trip_us === undefined ? "-" : latency(Number(region.round_trip_us) / 1000),
     lag(region),
   ]);

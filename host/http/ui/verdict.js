@@ -35,7 +35,7 @@ function judge({ findings, nodes }, { partitions, nodes: members }) {
 function counts({ whole, degraded, unavailable }) {
   const all = whole + degraded + unavailable;
   const parts = [
-    { tone: "ok", name: "whole", number: whole, before: 0 },
+    { tone: "ok", name: "with all copies", number: whole, before: 0 },
     { tone: "warning", name: "short of a copy", number: degraded, before: whole },
     { tone: "critical", name: "without a quorum", number: unavailable, before: whole + degraded },
   ];
