@@ -3,12 +3,14 @@
 //! - No read returns a value that was acknowledged before an acknowledged delete began, also while the resolver fails.
 //! - A put competes only with values that no earlier delete or expiry has removed.
 //! - A put that is concurrent with a delete may stay or go. `convergence` checks that the owners end equal.
-//! - A value that has expired shows only as a part of a merged value, which a put has renewed in time.
+//! - A value that has expired shows only as a part of a merged value, which a put has renewed in time. After several
+//!   clocks were far ahead, a later put may get the lower timestamp, and then counts as in time.
 //! - A delete that the resolver has overruled does not begin to erase when the keyspace switches. One that has won
 //!   takes no later put along.
 //!
 //! `tombstone-gc` checks the purges.
 
+use crate::excuse::Excuse;
 use crate::fault::Fault;
 use crate::history::{Action, Event, TimeUs};
 use crate::invariants::{Invariant, Replied, Verdict};
@@ -70,7 +72,7 @@ impl Invariant for Erasure {
             }
         }
         sim.count_history(&events);
-        match sim.histories(&events).iter().find_map(|events| wrong_read(rule, events, &sim.expiries())) {
+        match sim.histories(&events).iter().find_map(|events| wrong_read(sim, rule, events, &sim.expiries())) {
             Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
@@ -91,7 +93,17 @@ struct Writes<'a> {
 }
 
 /// Returns the first read that the writes in `events` don't explain, with the reason.
-pub(crate) fn wrong_read(rule: Rule, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
+pub(crate) fn wrong_read(sim: &SimState, rule: Rule, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
+    first_wrong_read(rule, events, expiries, &|| sim.excuses(Excuse::TwoClocksAhead, sim.many_ahead))
+}
+
+/// `may_be_reordered` tells whether a put may have got a lower timestamp than a value that had expired before it.
+fn first_wrong_read(
+    rule: Rule,
+    events: &[Event],
+    expiries: &Expiries,
+    may_be_reordered: &dyn Fn() -> bool,
+) -> Option<(Event, String)> {
     let mut by_key: BTreeMap<usize, Writes<'_>> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
         let writes = by_key.entry(event.key).or_default();
@@ -105,7 +117,9 @@ pub(crate) fn wrong_read(rule: Rule, events: &[Event], expiries: &Expiries) -> O
     events.iter().find_map(|read| {
         let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { return None };
         let (writes, shown): (_, Vec<u64>) = (&by_key[&read.key], seen.iter().flatten().copied().collect());
-        let wrong = shown.iter().find_map(|value| writes.must_not_show(rule, *value, &shown, read.began, ended));
+        let must_not_show =
+            |value: &u64| writes.must_not_show(rule, *value, &shown, (read.began, ended), may_be_reordered);
+        let wrong = shown.iter().find_map(must_not_show);
         Some((read.clone(), wrong.or_else(|| writes.must_show(rule, &shown, read.began, ended))?))
     })
 }
@@ -115,7 +129,14 @@ impl Writes<'_> {
         self.deletes.iter().any(|delete| put.event.ended_before(delete.began) && delete.ended_before(at))
     }
 
-    fn must_not_show(&self, rule: Rule, value: u64, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
+    fn must_not_show(
+        &self,
+        rule: Rule,
+        value: u64,
+        shown: &[u64],
+        (began, ended): (TimeUs, TimeUs),
+        may_be_reordered: &dyn Fn() -> bool,
+    ) -> Option<String> {
         let Some(put) = self.puts.get(&value).filter(|put| put.event.began < ended) else {
             return Some(format!("{value} is not written yet"));
         };
@@ -125,10 +146,11 @@ impl Writes<'_> {
         let renewed =
             |end: TimeUs, part: &&Put<'_>| if part.event.began <= end { end.max(part.expiry.latest) } else { end };
         if self.is_deleted_before(put, began) {
-            Some(format!("{value} came back"))
-        } else {
-            (parts.iter().fold(put.expiry.latest, renewed) < began).then(|| format!("{value} has expired"))
+            return Some(format!("{value} came back"));
         }
+        let has_expired = parts.iter().fold(put.expiry.latest, renewed) < began;
+        let is_excused = || parts.iter().any(|part| part.expiry.latest >= began) && may_be_reordered();
+        (has_expired && !is_excused()).then(|| format!("{value} has expired"))
     }
 
     fn must_show(&self, rule: Rule, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
@@ -164,7 +186,7 @@ mod tests {
 
     fn is_sound(rule: Rule, writes: &[Event], expiries: &Expiries, shown: &[u64], began: TimeUs) -> bool {
         let read = event(Action::Read(shown.iter().copied().map(Some).collect()), began, began + 1);
-        wrong_read(rule, &[writes, &[read]].concat(), expiries).is_none()
+        first_wrong_read(rule, &[writes, &[read]].concat(), expiries, &|| false).is_none()
     }
 
     fn low_and_high() -> (u64, u64) {

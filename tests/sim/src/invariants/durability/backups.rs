@@ -75,7 +75,7 @@ impl Invariant for Backups {
                 return Err(format!("the backup has {record:?} of {key:?}, but a client saw the revision {seen:?}"));
             }
         }
-        let wrong = sim.histories(&events).iter().find_map(|events| wrong_read(&sim.plan, events, &expiries));
+        let wrong = sim.histories(&events).iter().find_map(|events| wrong_read(sim, events, &expiries));
         let Some((read, why)) = wrong else { return Ok(()) };
         let key = &sim.keys[read.key];
         Err(format!("of {key:?}: {why} in the backup {read:?}, which has {:?}", backup.record(key)))
@@ -83,9 +83,10 @@ impl Invariant for Backups {
 }
 
 /// Returns the first read that the writes in `events` don't explain, with the reason.
-fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
+fn wrong_read(sim: &SimState, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
+    let plan = &sim.plan;
     if let Some(rule) = plan.rule {
-        erasure::wrong_read(rule, events, expiries)
+        erasure::wrong_read(sim, rule, events, expiries)
     } else if plan.is_typed() {
         data_types::violations(events, expiries).into_iter().next()
     } else if plan.workload.is_causal() {
