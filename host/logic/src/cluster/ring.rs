@@ -254,6 +254,27 @@ impl Ring {
         Self { width, owners: self.iter().flat_map(row).copied().collect() }
     }
 
+    /// Builds a ring as wide as `next`, in which each partition keeps its owners in front, and gains others of `next`.
+    #[must_use]
+    pub fn widened(&self, next: &Self) -> Self {
+        let mut owners = Vec::new();
+        for (partition, row) in self.iter() {
+            let added = next.owners(partition, next.width).iter().filter(|node| !row.contains(node));
+            owners.extend(row.iter().chain(added).take(next.width.into()));
+        }
+        Self { width: next.width, owners }
+    }
+
+    /// Whether each partition has its owners of `base` in front, and then distinct nodes that satisfy `may_own`.
+    #[must_use]
+    pub fn widens(&self, base: &Self, may_own: impl Fn(NodeId) -> bool) -> bool {
+        let is_valid = |(partition, row): (PartitionId, &[NodeId])| {
+            row.starts_with(base.owners(partition, base.width))
+                && row.iter().enumerate().all(|(place, node)| may_own(*node) && !row[..place].contains(node))
+        };
+        self.owners.len() == base.partitions() * usize::from(self.width) && self.iter().all(is_valid)
+    }
+
     /// Builds a ring with up to `width` owners of each partition: first those for which `is_preferred` returns true.
     #[must_use]
     pub fn narrowed(&self, width: u8, is_preferred: impl Fn(NodeId) -> bool) -> Self {

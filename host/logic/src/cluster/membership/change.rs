@@ -232,10 +232,13 @@ impl State {
     /// Slow for large clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<Entry> {
-        if self.ring.is_none() || !self.is_ring_due() {
+        let base = self.ring.as_ref()?;
+        if !self.is_ring_due() {
             return None;
         }
-        Some(Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
+        let balanced = self.solve().ok()?;
+        let ring = if self.widens_first() { base.widened(&balanced) } else { balanced };
+        Some(Entry::Begin { requested_changes: self.requested_changes, ring })
     }
 
     /// The log entry that the leader must propose next, to form the cluster or to change the ring or replication
@@ -272,6 +275,14 @@ impl State {
                 ring.width(),
                 self.next_width()
             )));
+        }
+        if self.widens_first() {
+            if !ring.widens(base, |node| self.is_up(node)) {
+                return Err(Refusal::Invalid("until N has risen, a new ring must keep the present owners".into()));
+            }
+            // The requests stay pending, so that a balanced ring follows.
+            self.begin_change(ring.clone(), BTreeMap::new());
+            return Ok(());
         }
         if self.regions.exist() {
             self.verify_by_region(base, ring)?;
@@ -448,6 +459,9 @@ impl State {
     /// (`docs/design/membership.md`). For a partition that has returned, the same holds for the new owners.
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
+        if self.awaits_new_owner(change) {
+            return false;
+        }
         let replications = self.replications();
         let silent = |node: &&NodeId| !change.seen.contains(node) && self.members.contains_key(node);
         let was_cut = |partition| change.waits.get(&partition).is_none_or(Vec::is_empty);

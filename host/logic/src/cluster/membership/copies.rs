@@ -85,12 +85,13 @@ impl State {
         self.is_ring_due() || !self.due_copies().is_empty()
     }
 
-    /// Whether a new ring was requested, and can begin. One with fewer places than some N waits until that has fallen.
+    /// Whether a new ring was requested, and can begin. One with fewer places than some N waits until that has fallen,
+    /// and every one waits for an N that rises from fewer than three copies.
     pub(super) fn is_ring_due(&self) -> bool {
         let is_too_narrow = || {
             self.level >= COPIES_RULES_LEVEL && !self.regions.exist() && usize::from(self.widest()) > self.members_up()
         };
-        self.change.is_none() && self.has_pending_requests() && !is_too_narrow()
+        self.change.is_none() && self.has_pending_requests() && !is_too_narrow() && !self.raises_first()
     }
 
     /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. N must stay the same, and neither R nor

@@ -2,9 +2,13 @@
 //!
 //! N rises to three once three members own data. It skips two, where every request needs both owners. It falls only
 //! when an operator lets members leave, and then before the ring loses their places.
+//!
+//! While N rises, no owner gives up a copy. The ring first gains places behind the present owners, then N rises, and
+//! only then is the ring balanced.
 
-use crate::cluster::{Copies, Keyspace, Refusal, State};
-use crate::model::id::KeyspaceId;
+use super::change::Change;
+use crate::cluster::{COPIES_RULES_LEVEL, Copies, Keyspace, MemberState, Refusal, State};
+use crate::model::id::{KeyspaceId, NodeId};
 use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -81,6 +85,42 @@ impl State {
         // A rise that has not begun is cancelled.
         let lowered = if next.n <= possible { next } else { self.fitted_copies(id, goal) };
         (wanted.n > possible && !self.regions.exist()).then_some(lowered)
+    }
+
+    /// The requested N of the keyspaces that rise from fewer than three copies. Empty if the ring must first get rid of
+    /// an owner.
+    fn urgent_rises(&self) -> impl Iterator<Item = u8> + '_ {
+        let is_urgent = |(id, wanted): &(&KeyspaceId, &Copies)| {
+            self.keyspaces.get(id).is_some_and(|keyspace| keyspace.n < wanted.n.min(N_DEFAULT))
+                && self.level >= COPIES_RULES_LEVEL
+                && !self.regions.exist()
+                && self.members.keys().all(|node| self.is_up(*node) || !self.owns_anything(*node))
+        };
+        self.wanted.iter().filter(is_urgent).map(|(_, wanted)| wanted.n)
+    }
+
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.members.get(&node).is_some_and(|member| member.state == MemberState::Up)
+    }
+
+    /// Whether the next ring only adds places behind the present owners, and leaves the balancing to a later one.
+    pub(super) fn widens_first(&self) -> bool {
+        self.next_width() > self.ring_width() && self.urgent_rises().any(|n| n > self.ring_width())
+    }
+
+    /// Whether an N can rise in the present ring, and does so before a requested ring begins.
+    pub(super) fn raises_first(&self) -> bool {
+        self.urgent_rises().any(|n| n <= self.ring_width())
+    }
+
+    /// Whether `change` widens the ring for a rise of N, and a new owner has not confirmed it yet. Once N rises, writes
+    /// need the new owners.
+    pub(super) fn awaits_new_owner(&self, change: &Change) -> bool {
+        let is_new = |node: NodeId| self.ring.as_ref().is_some_and(|ring| ring.owned_by(node, ring.width()) == 0);
+        let is_awaited = |node: &NodeId| {
+            !change.seen.contains(node) && is_new(*node) && change.next.owned_by(*node, change.next.width()) > 0
+        };
+        change.next.width() > self.ring_width() && self.widens_first() && self.members.keys().any(is_awaited)
     }
 
     /// The keyspaces whose wanted N differs in the state `then`, each with its N here and there.

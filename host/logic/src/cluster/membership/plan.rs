@@ -122,8 +122,8 @@ impl State {
     #[must_use]
     pub fn stages(&self) -> Vec<Self> {
         let mut stages = alloc::vec![self.clone()];
-        // One change of the ring may be due, and one of N, R and W.
-        for _ in 0..2 {
+        // At most, the ring widens, then N, R and W change, and then the ring is balanced.
+        for _ in 0..3 {
             let mut next = stages[stages.len() - 1].clone();
             if let Some(change) = next.change.as_mut().filter(|change| change.closing.is_none()) {
                 change.waits.clear();

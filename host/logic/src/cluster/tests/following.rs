@@ -60,6 +60,27 @@ fn n_skips_two_and_rises_to_three() {
 }
 
 #[test]
+fn no_owner_gives_up_a_copy_before_n_has_risen() {
+    for joining in [&[accept(2), accept(3)][..], &[accept(2), accept(3), accept(4)]] {
+        let mut state = cluster(1, LEVEL);
+        apply(&mut state, joining);
+        let balanced = Entry::Begin { requested_changes: state.requested_changes, ring: state.solve().unwrap() };
+        check_refusal("a balanced ring comes last", &state, &balanced, Why::Invalid("keep the present owners"));
+        while has(&state, DEFAULT).0 == 1 {
+            let begin = state.due().unwrap();
+            apply(&mut state, &[begin]);
+            let next = &state.change.as_ref().expect("the change waits for the new owners").next;
+            assert_eq!(next.owned_by(NodeId(1), 1), next.partitions());
+            complete(&mut state);
+        }
+        settle(&mut state);
+        let ring = state.ring.as_ref().unwrap();
+        assert_eq!(ring.verify(state.partition_bits, &state.candidates()), Ok(()));
+        assert!(ring.owned_by(NodeId(1), 1) <= ring.partitions().div_ceil(3));
+    }
+}
+
+#[test]
 fn a_chosen_n_stays_and_so_does_that_of_an_earlier_release() {
     let grow = [accept(2), accept(3)];
     let chosen = settled(cluster(1, LEVEL), &[create_with(CopiesRule::Chosen, 1)]);
