@@ -194,3 +194,16 @@ async fn a_new_resolver_brings_back_no_version_that_one_owner_still_had() {
     fails(&cluster, "mks get gone -k drafts --r 3 --deadline 30s", "not found");
     assert_starts_afresh(&cluster, "gone");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_resolver_brings_back_no_version_that_a_former_owner_has_kept() {
+    let cluster = Cluster::configured(3, "[limits]\nmove_keep_ms = 3600000");
+    succeeds(&cluster, "mks keyspace create drafts");
+    until_prints(&cluster, "for key in kept gone; do mks put $key old -k drafts --w 3; done; echo stored", "stored")
+        .await;
+    succeeds(&cluster, "mks keyspace alter drafts --n 1 --wait; mks put kept new -k drafts; mks del gone -k drafts");
+    until_prints(&cluster, "mks keyspace alter drafts --resolver first-write-wins && echo altered", "altered").await;
+    succeeds(&cluster, "mks keyspace alter drafts --n 3 --wait");
+    assert_eq!(succeeds(&cluster, "mks get kept -k drafts --r 3 --deadline 30s"), "new");
+    fails(&cluster, "mks get gone -k drafts --r 3 --deadline 30s", "not found");
+}

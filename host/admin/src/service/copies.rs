@@ -5,13 +5,14 @@ use super::AdminService;
 use super::keyspaces::{
     Validator, changed_keyspace, copies_rule, find_validator, keyspace_response, named, order, validator_of,
 };
-use super::resolvers::needs_repair;
+use super::resolvers::{REPAIR_WAIT, needs_repair};
 use super::rights::SignEntry;
 use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Copies, CopiesRule, Entry, Keyspace, Refusal, State};
 use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::ResolverHash;
+use mks_logic::protocol::error::OpError;
 use mks_proto::v1::{AlterKeyspaceRequest, ChangePlan, Deletes, KeyspaceDefinition, KeyspaceResponse};
 use mks_registry::Unreadable;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ impl AdminService {
 
     /// Repairs a keyspace before it gets the resolver of `altered`.
     ///
-    /// If its deletes begin to erase, they do so first. Otherwise the new resolver could overrule a running one.
+    /// If its deletes begin to erase, they do so before a second repair. Otherwise the new resolver could overrule a
+    /// running one. That switch can't be taken back, so the first repair shows that the second is likely to succeed.
     async fn prepare_resolver(
         &self,
         state: &State,
@@ -63,13 +65,18 @@ impl AdminService {
         let seen = request.planned_in.take().map_or(state.epoch, Epoch);
         state.clone().apply(&altered.entry(state, seen))?;
         self.check_can_repair(state, name)?;
-        if altered.keyspace.mode.erases() && !present.mode.erases() {
-            let Copies { n, r, w } = state.copies_wanted(altered.id).unwrap_or(present.copies());
-            let keyspace = Keyspace { n, r, w, mode: altered.keyspace.mode, ..present.clone() };
-            self.propose(sign(Entry::AlterPlanned { keyspace, seen })?).await?;
-            self.members_behind(self.committed_state().epoch.0).await;
+        let deadline = Instant::now() + REPAIR_WAIT;
+        self.repair_all(deadline, &format!("Keyspace {name:?} keeps its resolver")).await?;
+        if !altered.keyspace.mode.erases() || present.mode.erases() {
+            return Ok(());
         }
-        self.repair_all(state, name).await
+        let state = self.committed_state();
+        let present = state.keyspaces.get(&altered.id).ok_or(OpError::UnknownKeyspace(altered.id))?;
+        let Copies { n, r, w } = state.copies_wanted(altered.id).unwrap_or(present.copies());
+        let keyspace = Keyspace { n, r, w, mode: altered.keyspace.mode, ..present.clone() };
+        self.propose(sign(Entry::AlterPlanned { keyspace, seen: state.epoch })?).await?;
+        self.members_behind(self.committed_state().epoch.0).await;
+        self.repair_all(deadline, &format!("Keyspace {name:?} keeps its resolver, but its deletes now erase")).await
     }
 
     /// Proposes the changes of `request`. `first_rule` says who decides N, if the epoch log has no rule for it yet.
@@ -171,6 +178,9 @@ impl AdminService {
             return Err(Refusal::Stale { seen, now: state.epoch }.into());
         }
         let altered = self.altered(&state, &request, None)?;
+        if needs_repair(&state, altered.id, &altered.keyspace) {
+            self.check_can_repair(&state, &altered.keyspace.name)?;
+        }
         let planned = Arc::clone(&state);
         let wanted = altered.keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;

@@ -1,7 +1,8 @@
 //! Prepares the owners of a plain keyspace for another resolver.
 //!
 //! An owner that has missed a write still holds the version that it replaced. The new resolver could prefer that one,
-//! and so undo an acknowledged put or delete. So all owners first compare their data under the present resolver.
+//! and so undo an acknowledged put or delete. So all owners first compare their data under the present resolver, and
+//! former owners delete the copies that they have kept.
 
 use super::AdminService;
 use futures_util::future::try_join_all;
@@ -12,10 +13,12 @@ use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Keyspace, PEER_REPAIR_LEVEL, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_proto::v1::RepairProgress;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// How long a call waits for the repair. A client waits about a minute for its answer.
-const REPAIR_WAIT: Duration = Duration::from_secs(45);
+pub(super) const REPAIR_WAIT: Duration = Duration::from_secs(45);
 
 /// Whether the change of the keyspace `id` to `altered` could let a replaced version win.
 ///
@@ -25,7 +28,7 @@ pub(super) fn needs_repair(state: &State, id: KeyspaceId, altered: &Keyspace) ->
     let present = &state.keyspaces[&id];
     let is_plain = !altered.is_causal() && !altered.is_linearizable();
     let is_other = altered.resolver != present.resolver && !altered.has_latest_write_resolver();
-    is_plain && is_other && !present.quarantined && state.copies_max(id) > 1
+    is_plain && is_other && !present.quarantined && state.members.len() > 1
 }
 
 impl AdminService {
@@ -44,20 +47,36 @@ impl AdminService {
         ))
     }
 
-    /// Lets each member deliver its hints, and compare its partitions with the other owners.
-    pub(super) async fn repair_all(&self, state: &State, keyspace: &str) -> Result<(), Fault> {
-        let repairs = try_join_all(holders(state).map(async |node| {
-            self.repair_on(state, node).await.map_err(|reason| format!("the repair on {node} has failed: {reason}"))
-        }));
-        let too_slow = || format!("the owners have not finished their repair in {} s", REPAIR_WAIT.as_secs());
-        let outcome = tokio::time::timeout(REPAIR_WAIT, repairs).await.unwrap_or_else(|_| Err(too_slow()));
-        outcome.map(drop).map_err(|problem| {
+    /// Lets each member deliver its hints, compare its partitions with the other owners, and delete all others. `left`
+    /// tells the operator what state a failure leaves.
+    pub(super) async fn repair_all(&self, deadline: Instant, left: &str) -> Result<(), Fault> {
+        let repair = async {
+            let state = self.await_state(deadline, |state| state.change.is_none() && !state.has_due()).await;
+            let state = state.ok_or("partitions are still moving")?;
+            let repairs = try_join_all(holders(&state).map(async |node| {
+                let repaired = self.repair_on(&state, node).await;
+                repaired.map_err(|reason| format!("the repair on {node} has failed: {reason}"))
+            }));
+            let too_slow = |_| format!("the owners have not finished their repair in {} s", REPAIR_WAIT.as_secs());
+            timeout_at(deadline, repairs).await.map_err(too_slow)??;
+            let cleaned = self.await_state(deadline, State::has_no_leftovers).await;
+            cleaned.ok_or("former owners are still deleting the partitions that they have handed over")?;
+            Ok::<(), String>(())
+        };
+        repair.await.map_err(|problem| {
             let message = format!(
-                "{problem}. Keyspace {keyspace:?} keeps its resolver, and the repairs made so far are kept. Repeat the \
-                 change when `mks doctor` reports no problems"
+                "{problem}. {left}, and the repairs made so far are kept. Repeat the change when `mks doctor` reports no \
+                 problems"
             );
             Fault::new(Reason::Unrepaired, message)
         })
+    }
+
+    /// The first cluster state that satisfies `is_reached`, unless the deadline passes before.
+    async fn await_state(&self, deadline: Instant, is_reached: fn(&State) -> bool) -> Option<Arc<State>> {
+        let mut log = self.handle.epoch_log.watch();
+        let state = timeout_at(deadline, log.wait_for(|state| is_reached(state))).await.ok()?.ok()?;
+        Some(Arc::clone(&state))
     }
 
     async fn repair_on(&self, state: &State, node: NodeId) -> Result<(), String> {

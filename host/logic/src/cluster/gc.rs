@@ -122,6 +122,12 @@ impl State {
         self.gc.leftovers.get(&partition).into_iter().flatten().copied()
     }
 
+    /// Whether no partition moves, and all members store only partitions that they own.
+    #[must_use]
+    pub fn has_no_leftovers(&self) -> bool {
+        self.change.is_none() && self.gc.leftovers.values().all(BTreeSet::is_empty)
+    }
+
     /// For each partition, the nodes that may store its data without owning it.
     pub(super) const fn all_leftovers(&self) -> &BTreeMap<PartitionId, BTreeSet<NodeId>> {
         &self.gc.leftovers

@@ -318,6 +318,7 @@ impl Node {
             Input::Repair { partition } => {
                 self.with_anti_entropy(step, |sync, cx, neighbors| sync.request_repair(cx, neighbors, partition))
             }
+            Input::DropKept => self.with_moves(step, |moves, cx, _| moves.drop_kept(cx)),
             Input::Scrub { partition } => {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.start_requested(cx, neighbors, partition))
             }

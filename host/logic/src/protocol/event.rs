@@ -45,6 +45,8 @@ pub enum Input {
     Tick,
     /// An operator requests immediate anti-entropy of a partition (`None`: all), including the most recent writes.
     Repair { partition: Option<PartitionId> },
+    /// The resolver of a keyspace is about to change, so the node must not keep the partitions that it has handed over.
+    DropKept,
     /// An operator requests an immediate check for corrupt records in a partition (`None`: all of this node's
     /// partitions).
     Scrub { partition: Option<PartitionId> },

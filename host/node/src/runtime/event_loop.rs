@@ -226,6 +226,7 @@ impl EventLoop {
                 Some(call) = self.parts.operators.recv() => match call {
                     OperatorCall::Repair(call) => self.repair(call),
                     OperatorCall::Scrub(call) => self.scrub(call),
+                    OperatorCall::DropKept => self.step(Input::DropKept),
                 },
                 (from, incarnation, data) = self.parts.datagrams.recv() => {
                     self.parts.metrics.gossip_received();

@@ -94,4 +94,6 @@ pub struct ScrubCall {
 pub enum OperatorCall {
     Repair(RepairCall),
     Scrub(ScrubCall),
+    /// Deletes the partitions that this node has handed over, before a change of resolver.
+    DropKept,
 }

@@ -1,5 +1,6 @@
 //! Runs anti-entropy for an operator, or before a change of resolver, and streams its progress.
 
+use crate::service::call::OperatorCall;
 use crate::service::handle::{Handle, RepairStream};
 use crate::service::view::VIEW_PERIOD;
 use futures_util::stream::{self, StreamExt};
@@ -30,15 +31,18 @@ pub async fn start(handle: &Handle, partition: Option<PartitionId>) -> Option<Re
     Some(stream::unfold(Some(handle.clone()), next).boxed())
 }
 
-/// Waits until this node has delivered its hints, and then repairs all its partitions. A hint may hold a version that
-/// the owners have replaced since.
+/// Waits until this node has delivered its hints, and then repairs all its partitions. Meanwhile it deletes those that
+/// it has handed over. These and the hints may hold versions that the owners have replaced since.
 #[must_use]
 pub fn after_hints(handle: Handle) -> RepairStream {
     let repair = async move {
+        let busy = || stream::iter([Err(Status::unavailable("it is too busy, or is stopping"))]).boxed();
+        if handle.operators.send(OperatorCall::DropKept).await.is_err() {
+            return busy();
+        }
         while handle.view.load().peers.iter().any(|peer| peer.pending.count > 0) {
             tokio::time::sleep(VIEW_PERIOD).await;
         }
-        let busy = || stream::iter([Err(Status::unavailable("it is too busy, or is stopping"))]).boxed();
         start(&handle, None).await.unwrap_or_else(busy)
     };
     stream::once(repair).flatten().boxed()

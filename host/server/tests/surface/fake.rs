@@ -301,6 +301,7 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
         match call {
             OperatorCall::Repair(call) => repair(call, &view),
             OperatorCall::Scrub(call) => scrub(call, &view),
+            OperatorCall::DropKept => {}
         }
     }
 }

@@ -181,6 +181,8 @@ pub(crate) struct Moves {
     incoming: BTreeMap<PartitionId, Incoming>,
     outgoing: BTreeMap<PartitionId, Outgoing>,
     kept: KeptPartitions,
+    /// See [`Self::drop_kept`].
+    keeps_nothing: bool,
     sweep: Sweep,
     survey: Survey,
     /// The last disk job submitted before this node last lost a partition. The search for records to hand over waits
@@ -206,6 +208,7 @@ impl Default for Moves {
             incoming: BTreeMap::new(),
             outgoing: BTreeMap::new(),
             kept: KeptPartitions::default(),
+            keeps_nothing: false,
             sweep: Sweep::default(),
             survey: Survey::Due(0),
             loss_barrier: JobId(0),
@@ -421,6 +424,7 @@ impl Subsystem for Moves {
         }
         if change != self.change {
             self.change = change;
+            self.keeps_nothing &= change == 0;
             self.change_barrier = cx.serial.last_job();
             self.incoming.clear();
         }

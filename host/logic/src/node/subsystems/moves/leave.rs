@@ -61,6 +61,11 @@ impl KeptPartitions {
         self.outgoing.insert(partition, out);
     }
 
+    fn make_all_due(&mut self, now: MonoUs) {
+        self.until = now;
+        self.outgoing.values_mut().for_each(|out| out.kept_until = Some(now));
+    }
+
     /// Removes and returns the handed-over partitions that are due for deletion.
     fn due(&mut self, now: MonoUs) -> BTreeMap<PartitionId, Outgoing> {
         if self.outgoing.is_empty() || now < self.until {
@@ -121,6 +126,9 @@ impl Moves {
         if let Some(out) = self.outgoing.remove(&partition) {
             self.kept.keep(now, partition, now + keep + jitter, out);
         }
+        if self.keeps_nothing {
+            self.kept.make_all_due(now);
+        }
         self.drop_due(cx);
     }
 
@@ -138,9 +146,16 @@ impl Moves {
     /// will be.
     pub(super) fn on_space_checked(&mut self, now: MonoUs, outcome: &MoveOutcome) {
         if matches!(outcome, MoveOutcome::Space(FreeSpace::Low | FreeSpace::Exhausted)) {
-            self.kept.until = now;
-            self.kept.outgoing.values_mut().for_each(|out| out.kept_until = Some(now));
+            self.kept.make_all_due(now);
         }
+    }
+
+    /// Deletes each partition as soon as it is handed over, until the next change begins. Its records are outdated, and
+    /// another resolver could prefer them if this node became an owner again.
+    pub(crate) fn drop_kept(&mut self, cx: &mut NodeContext<'_>) {
+        self.keeps_nothing = true;
+        self.kept.make_all_due(cx.now.mono_us);
+        self.drop_due(cx);
     }
 
     /// Deletes the next handed-over partition whose retention has ended. Deletions make the storage engine rewrite
