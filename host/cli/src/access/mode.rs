@@ -45,8 +45,8 @@ pub(super) const fn word(mode: AccessMode) -> &'static str {
 struct TrialFindings {
     /// The requests that the mode `on` would refuse, each with the id of the node that served it.
     requests: Vec<(u64, TrialRefusal)>,
-    /// The nodes that did not respond.
-    silent: Vec<u64>,
+    /// The nodes that could not be asked, each with the reason.
+    silent: Vec<(u64, String)>,
 }
 
 impl TrialFindings {
@@ -58,7 +58,7 @@ impl TrialFindings {
         for (member, answer) in members.iter().zip(answers.await) {
             match answer {
                 Ok(answer) => findings.requests.extend(answer.would_refuse.into_iter().map(|one| (member.node, one))),
-                Err(_) => findings.silent.push(member.node),
+                Err(error) => findings.silent.push((member.node, error.to_string())),
             }
         }
         Ok(findings)
@@ -75,7 +75,8 @@ impl TrialFindings {
     }
 
     fn text(&self) -> String {
-        let silent: String = self.silent.iter().map(|node| format!("\nnode {node} did not answer")).collect();
+        let silent: String =
+            self.silent.iter().map(|(node, why)| format!("\nnode {node} did not answer: {why}")).collect();
         if self.requests.is_empty() {
             return format!("no request of the last hour would be refused{silent}");
         }
@@ -103,7 +104,11 @@ pub(super) async fn run(client: &Client, args: &ModeArgs, output: &Output) -> Re
     if mode == AccessMode::On && !args.force && list(client).await?.mode() != AccessMode::On {
         let findings = TrialFindings::gather(client).await?;
         if !findings.requests.is_empty() || !findings.silent.is_empty() {
-            let remedy = "Give all clients their rights and wait an hour, or use --force";
+            let remedy = if findings.requests.is_empty() {
+                "Such a node may have served clients that would be refused. If all clients have their rights, use --force"
+            } else {
+                "Give all clients their rights and wait an hour, or use --force"
+            };
             return Err(anyhow!("access control was not turned on; {}\n{remedy}", findings.text()).into());
         }
     }

@@ -31,7 +31,7 @@ impl Caller {
         caller.proof = match headers.get(AUTHORIZATION).map(|header| Authorization::parse(header.as_bytes())) {
             _ if rule == Rule::Login => Err(Denial::Missing),
             // A request for a credential would make a browser prompt for the password, and send it in plain text.
-            None if !connection.may_carry_secrets() => Err(Denial::NeedsTls),
+            None if !connection.may_ask_for_secrets() => Err(Denial::NeedsTls),
             None => caller.by_certificate(),
             Some(None) => Err(Denial::Malformed),
             Some(_) if !connection.may_carry_secrets() => Err(Denial::PlainText),

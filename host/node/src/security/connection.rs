@@ -88,11 +88,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether this node takes tokens and passwords on this connection. Only a node without TLS takes them in plain
-    /// text from other machines, as it does behind a proxy that ends TLS. During a changeover, it does not.
+    /// Whether this node takes tokens and passwords on this connection. Only a node with `security.insecure` takes them
+    /// in plain text from other machines, as it does behind a proxy that ends TLS.
     pub(super) fn may_carry_secrets(&self) -> bool {
-        let settings = &self.security.settings;
-        self.is_tls || self.address.is_loopback() || settings.policy.insecure && settings.tls.cert.is_none()
+        self.is_tls || self.address.is_loopback() || self.security.settings.policy.insecure
+    }
+
+    /// Whether this node asks for a credential on this connection. A node that has TLS sends other machines there.
+    pub(super) fn may_ask_for_secrets(&self) -> bool {
+        let has_tls = self.security.settings.tls.cert.is_some();
+        self.is_tls || self.address.is_loopback() || self.may_carry_secrets() && !has_tls
     }
 
     /// Records in the audit log that this node refused a TLS handshake, or a call from another node.

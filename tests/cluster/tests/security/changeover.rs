@@ -46,7 +46,8 @@ async fn change_over(old: Option<&Path>) {
     roll(&mut cluster, (&plain, &load), with_tls(insecure, "clients = \"accept\"\npeers = \"accept\"")).await;
     if is_remote {
         fails(&cluster, "mks --cluster-key cluster.key user list", "Nothing was sent");
-        fails(&cluster, "mks --cluster-key cluster.key --plain-credentials user list", "only over TLS");
+        // Clients that have sent their tokens in plain text before can't change to TLS any earlier.
+        succeeds(&cluster, "mks --cluster-key cluster.key --plain-credentials user list");
     }
     succeeds(&cluster, "mks --tls-ca secure/ca.crt --cluster-key cluster.key user add admin --role admin");
     succeeds(&cluster, "admin role grant app read:default write:default; admin user add app --role app");
