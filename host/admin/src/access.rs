@@ -85,7 +85,12 @@ impl AccessService {
 
     /// A certificate names only its user, so it would give its holder the rights of a later user of that name.
     fn check_name_is_new(&self, UserSettings { name, reuse_name, .. }: &UserSettings) -> Result<(), Fault> {
-        if *reuse_name || !self.handle.epoch_log.watch().borrow().access_history.has_removed(name) {
+        let state = self.handle.epoch_log.watch().borrow().clone();
+        // Only the events know of a removal from before level 9.
+        let removal = AccessChange::RemoveUser(name.clone()).to_string();
+        let was_removed =
+            state.access_history.has_removed(name) || state.history.iter().any(|event| event.what == removal);
+        if *reuse_name || !was_removed || state.access.users.contains_key(name) {
             return Ok(());
         }
         Err(Fault::invalid(format!(

@@ -6,7 +6,7 @@ use mks::service::status::{cut_regions, diagnose, has_copies_in};
 use mks_backup::{BackupSource, Catalog, SourceError};
 use mks_format::fault::{Fault, Reason, Retry};
 use mks_logic::cluster::Region;
-use mks_logic::cluster::access::Access;
+use mks_logic::cluster::access::{Access, AccessHistory};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -32,18 +32,21 @@ pub(crate) async fn catalog(handle: &Handle, with_users: bool) -> Result<Catalog
         return Err(OpError::Forming { joined, expected }.into());
     }
     state.check_backups()?;
-    let users = with_users.then(|| postcard::to_allocvec(&state.access).expect("users have only names and numbers"));
+    // Earlier releases ignore the bytes after the users.
+    let users = (&state.access, &state.access_history);
+    let users = with_users.then(|| postcard::to_allocvec(&users).expect("users have only names and numbers"));
     let keyspaces_in =
         |region| state.keyspaces.keys().filter(|id| has_copies_in(&state, **id, region)).map(|id| id.0).collect();
     let regions = state.regions.list.iter().map(|region| (region.name.clone(), keyspaces_in(region.id))).collect();
     Ok(Catalog { regions, ..Catalog::of(&state, hints, users) })
 }
 
-/// Decodes the users of a [`Catalog`].
-pub(crate) fn decode_users(users: &[u8]) -> Result<Access, Fault> {
+/// Decodes the users of a [`Catalog`], and their history. That is empty in the backups of 0.4.0 and earlier.
+pub(crate) fn decode_users(users: &[u8]) -> Result<(Access, AccessHistory), Fault> {
     let damaged =
         |_| Fault::invalid("the list of users in this backup is damaged, so no user was added. Use another backup");
-    postcard::from_bytes(users).map_err(damaged)
+    let (access, rest) = postcard::take_from_bytes(users).map_err(damaged)?;
+    Ok((access, if rest.is_empty() { AccessHistory::default() } else { postcard::from_bytes(rest).map_err(damaged)? }))
 }
 
 /// Asks an owner for digests or records. While clients wait for this node, a pause follows, which slows the backup.

@@ -15,8 +15,8 @@ use mks_format::pack;
 use mks_logic::backup::Undo;
 use mks_logic::cluster::access::{AccessChange, Right};
 use mks_logic::cluster::{
-    Applied, BackupChange, BeginRestore, Completed, CopiesRule, Entry, KEYSPACES_MAX, KeptPeriods, Refusal,
-    RestoreMode, ScheduleOptions, State, Timing, UNDO_LEVEL,
+    ACCESS_HISTORY_LEVEL, Applied, BackupChange, BeginRestore, Completed, CopiesRule, Entry, KEYSPACES_MAX,
+    KeptPeriods, Refusal, RestoreMode, ScheduleOptions, State, Timing, UNDO_LEVEL,
 };
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::time::Hlc;
@@ -37,7 +37,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// How long a node waits to hear of a restore that was begun through another node.
 const RESTORE_WAIT: Duration = Duration::from_secs(5);
 /// The largest encoding of users that a restore takes: twice what a cluster can have.
-const USERS_BYTES_MAX: usize = 512 << 10;
+const USERS_BYTES_MAX: usize = 768 << 10;
 
 impl AdminService {
     /// Builds the log entry of a change, if all members can decode it.
@@ -246,7 +246,8 @@ impl AdminService {
         if users.len() > USERS_BYTES_MAX {
             return Err(Fault::invalid("the backup has more users than a cluster can have; none was added"));
         }
-        let lacking = state.access.lacking(&backup::decode_users(&users)?);
+        let (access, history) = backup::decode_users(&users)?;
+        let lacking = state.access.lacking(&access);
         let added = v1::RestoreUsersResponse {
             users: lacking.users.keys().cloned().collect(),
             roles: lacking.roles.keys().cloned().collect(),
@@ -255,7 +256,10 @@ impl AdminService {
         let is_complete = lacking.users.is_empty() && lacking.roles.is_empty() && lacking.revoked.is_empty();
         if !plan && !is_complete {
             let author = caller.permit(&state).authenticated()?.0.credential.clone();
-            let change = Box::new(AccessChange::Restore(lacking));
+            let change = Box::new(match state.level >= ACCESS_HISTORY_LEVEL {
+                true => AccessChange::RestoreWith(lacking, history),
+                false => AccessChange::Restore(lacking),
+            });
             self.propose(caller.sign(Entry::Access { author, change }, "")?).await?;
         }
         Ok(added)

@@ -3,7 +3,7 @@
 use super::Security;
 use super::bearer::{Proof, token_id};
 use anyhow::{Context as _, ensure};
-use mks_logic::cluster::access::Credential;
+use mks_logic::cluster::access::{AccessHistory, Credential};
 use mks_proto::moment;
 use mks_tls::KeyId;
 use std::collections::BTreeSet;
@@ -45,10 +45,13 @@ impl Blocklist {
         }
     }
 
-    pub(super) fn lists(&self, proof: &Proof) -> bool {
+    /// A blocked certificate takes the tokens along that were created with it, as a revoked one does.
+    pub(super) fn lists(&self, proof: &Proof, history: &AccessHistory) -> bool {
+        let has_key = |credential: &Credential| matches!(credential, Credential::Certificate { key, .. } if self.keys.contains(key));
+        let has_token = |id: &u64| self.tokens.contains(id) || history.author_of(*id).is_some_and(has_key);
         self.users.contains(&proof.user)
-            || matches!(&proof.credential, Credential::Token(id) if self.tokens.contains(id))
-            || matches!(&proof.credential, Credential::Certificate { key, .. } if self.keys.contains(key))
+            || has_key(&proof.credential)
+            || matches!(&proof.credential, Credential::Token(id) if has_token(id))
     }
 }
 

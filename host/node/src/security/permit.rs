@@ -73,7 +73,7 @@ impl Caller {
         if let Some(expires_ms) = proof.expires_ms.filter(|expires_ms| *expires_ms <= wall_ms()) {
             return Err(Denial::Expired(expires_ms));
         }
-        if self.security().blocked.load().lists(proof) {
+        if self.security().blocked.load().lists(proof, &state.access_history) {
             return Err(Denial::Blocked);
         }
         state.access.rights(&proof.credential).ok_or(Denial::Revoked)

@@ -1,7 +1,7 @@
 //! Changes to users, roles and tokens. A change lists only what to add, remove or modify. So it cannot accidentally
 //! restore a right that a concurrent change has revoked.
 
-use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
+use super::{ADMIN, Access, AccessHistory, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
 use crate::cluster::{
     ACCESS_HISTORY_LEVEL, ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State, TOKEN_EVICTION_LEVEL,
@@ -51,6 +51,8 @@ pub enum AccessChange {
     /// Adds the users, roles and revoked keys of a backup that are missing, with the API tokens of those users.
     /// Requires the feature level [`crate::cluster::BACKUP_LEVEL`].
     Restore(Access),
+    /// Like [`Self::Restore`], for a backup that has a history. Requires [`ACCESS_HISTORY_LEVEL`].
+    RestoreWith(Access, AccessHistory),
 }
 
 /// Changes to the settings of a user. A setting that is `None` stays as it is.
@@ -101,7 +103,10 @@ impl State {
             next.tokens.remove(&expired);
         }
         if self.level >= ACCESS_HISTORY_LEVEL {
-            self.access_history.record(&mut next, change, (!administers).then_some(author));
+            if let AccessChange::RestoreWith(_, history) = change {
+                self.access_history.restore(&self.access, history);
+            }
+            self.access_history.record(&mut next, change, self.access.is_own_change(author, change).then_some(author));
         }
         self.access = next;
         Ok(Applied::Done)
@@ -192,7 +197,9 @@ impl Access {
             AccessChange::RestoreKey(key) => {
                 ensure(self.revoked.remove(key), || format!("key {key:032x} is not revoked"))?;
             }
-            AccessChange::Restore(backup) => self.restore(self.lacking(backup))?,
+            AccessChange::Restore(backup) | AccessChange::RestoreWith(backup, _) => {
+                self.restore(self.lacking(backup))?
+            }
         }
         Ok(())
     }
@@ -314,6 +321,14 @@ fn format_list<T: fmt::Display>(items: &BTreeSet<T>) -> String {
 }
 
 /// Describes an access control change for `mks epoch` and the audit log, without password or token hashes.
+impl AccessChange {
+    /// Whether an event of the history has the text of a change that names users, roles, tokens or certificates.
+    #[must_use]
+    pub fn is_detailed_in(text: &str) -> bool {
+        ["user ", "role ", "token ", "the certificates "].iter().any(|start| text.starts_with(start))
+    }
+}
+
 impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -331,7 +346,9 @@ impl fmt::Display for AccessChange {
             Self::RemoveToken(id) => write!(f, "token {id:016x} was revoked"),
             Self::RevokeKey(key) => write!(f, "the certificates of key {key:032x} were revoked"),
             Self::RestoreKey(key) => write!(f, "the certificates of key {key:032x} are valid again"),
-            Self::Restore(_) => write!(f, "missing users and roles were restored from a backup"),
+            Self::Restore(_) | Self::RestoreWith(..) => {
+                write!(f, "missing users and roles were restored from a backup")
+            }
         }
     }
 }

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 /// How many names of removed users are kept.
 const REMOVED_USERS_MAX: usize = 1_024;
 
-/// It is no part of [`Access`], whose format backups have.
+/// It is no part of [`Access`], whose format earlier releases read.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AccessHistory {
-    /// For each API token that its own user has created without the right `users`, the credential that did so.
+    /// For each API token that its own user has created, the credential that did so.
     token_authors: BTreeMap<u64, Credential>,
     /// The latest comes first.
     removed_users: VecDeque<String>,
@@ -24,7 +24,24 @@ impl AccessHistory {
         self.removed_users.iter().any(|removed| removed == user)
     }
 
-    /// Records a change that has led to `access`. `own_author` is its author, if that lacks the right `users`.
+    /// The password or the certificate with which a user has created an API token for themselves.
+    #[must_use]
+    pub fn author_of(&self, token: u64) -> Option<&Credential> {
+        self.token_authors.get(&token)
+    }
+
+    /// Adds what a backup knows of the tokens and the names that `access` lacks.
+    pub(super) fn restore(&mut self, access: &Access, backup: &Self) {
+        let lacking = backup.token_authors.iter().filter(|(id, _)| !access.tokens.contains_key(id));
+        self.token_authors.extend(lacking.map(|(id, author)| (*id, author.clone())));
+        for name in &backup.removed_users {
+            if self.removed_users.len() < REMOVED_USERS_MAX && !self.has_removed(name) {
+                self.removed_users.push_back(name.clone());
+            }
+        }
+    }
+
+    /// Records a change that has led to `access`. `own_author` is its author, if it concerns the author's own account.
     ///
     /// The end of a password or a certificate ends the tokens that were created with it, as a thief may hold them.
     pub(super) fn record(&mut self, access: &mut Access, change: &AccessChange, own_author: Option<&Credential>) {

@@ -209,7 +209,11 @@ fn expired_tokens_give_way_at_a_limit_and_only_there() {
 
 #[test]
 fn own_tokens_end_with_the_password_or_the_certificate_that_created_them() {
-    let mut state = State { level: LEVEL, ..granting("read:*") };
+    ["read:*", "users"].into_iter().for_each(assert_own_tokens_end);
+}
+
+fn assert_own_tokens_end(grants: &str) {
+    let mut state = State { level: LEVEL, ..granting(grants) };
     let login = Credential::Login { user: "ada".into(), version: state.access.users["ada"].version };
     for (id, author) in [(1, login), (2, ada()), (3, Credential::Root)] {
         let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1 };
@@ -235,6 +239,21 @@ fn the_name_of_a_removed_user_is_known_until_it_is_used_again() {
 }
 
 #[test]
+fn a_restore_brings_the_history_of_its_users_along() {
+    let mut backup = State { level: LEVEL, ..granting("read:*") };
+    backup.apply(&Entry::Access { author: ada(), change: Box::new(token_of("ada", 1)) }).unwrap();
+    change(&mut backup, Change::AddUser(user("grace", ""))).unwrap();
+    change(&mut backup, Change::RemoveUser("grace".into())).unwrap();
+    let mut state = State { level: LEVEL, ..granting("read:*") };
+    change(&mut state, Change::RemoveUser("ada".into())).unwrap();
+    change(&mut state, Change::RestoreWith(backup.access, backup.access_history)).unwrap();
+    assert!(state.access_history.has_removed("grace") && !state.access_history.has_removed("ada"));
+    assert_eq!(state.access.tokens.len(), 1);
+    change(&mut state, Change::RevokeKey(7)).unwrap();
+    assert!(state.access.tokens.is_empty());
+}
+
+#[test]
 fn level_9_stays_compatible() {
     let mut state = State { level: LEVEL, ..granting("read:*") };
     let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1 };
@@ -245,6 +264,10 @@ fn level_9_stays_compatible() {
     let entries = vec![
         Entry::CreateWithRule { keyspace: keyspace.clone(), validator: None, rule },
         Entry::AlterWithRule { keyspace, seen: state.epoch, validator: None, rule: crate::cluster::CopiesRule::Chosen },
+        Entry::Access {
+            author: Credential::Root,
+            change: Box::new(Change::RestoreWith(state.access.clone(), state.access_history.clone())),
+        },
     ];
     state.copies_rules.insert(crate::model::id::KeyspaceId(2), rule);
     let (stored, fixture) =

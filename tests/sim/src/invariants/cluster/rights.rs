@@ -75,11 +75,11 @@ impl Model {
             AccessChange::RevokeKey(key) => self.set(&format!("key {key}"), "is", "revoked", true),
             AccessChange::RestoreKey(key) => self.set(&format!("key {key}"), "is", "revoked", false),
             AccessChange::Initialize | AccessChange::Mode(_) => {}
-            AccessChange::Restore(_) => unreachable!("no run restores users"),
+            AccessChange::Restore(_) | AccessChange::RestoreWith(..) => unreachable!("no run restores users"),
         }
     }
 
-    /// Ends the tokens that a user has created without the right `users`, when their certificate is revoked.
+    /// Ends the tokens that a user has created for themselves, when their certificate is revoked.
     fn track_authors(&mut self, own_author: Option<&Credential>, change: &AccessChange) {
         match (own_author, change) {
             (Some(Credential::Certificate { key, .. }), AccessChange::AddToken(id, _)) => {
@@ -143,14 +143,14 @@ impl Rights {
             if let Entry::Access { author, change } = entry
                 && state.access.revision > self.revision
             {
-                let administers = model.allows(author, &["users"]);
-                if !administers && !model.is_own(author, change) {
+                let is_own = model.is_own(author, change);
+                if !model.allows(author, &["users"]) && !is_own {
                     return Err(format!("the log accepted a change of {author:?}, who had no right to it: {change}"));
                 }
                 self.revision += 1;
                 model.apply(change, self.revision);
                 if state.level >= ACCESS_HISTORY_LEVEL {
-                    model.track_authors((!administers).then_some(author), change);
+                    model.track_authors(is_own.then_some(author), change);
                 }
                 self.logins.extend(state.access.users.iter().map(|(name, user)| (name.clone(), user.version)));
             }
