@@ -272,8 +272,9 @@ impl Admin for AdminService {
         Ok(Response::new(self.moves()))
     }
 
-    async fn epochs(&self, _: Request<EpochsRequest>) -> Result<Response<EpochsResponse>, Status> {
-        Ok(Response::new(self.epochs()))
+    async fn epochs(&self, request: Request<EpochsRequest>) -> Result<Response<EpochsResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        Ok(Response::new(self.epochs(&caller)))
     }
 
     async fn create_keyspace(

@@ -6,7 +6,7 @@
 
 use super::answer::Refusal;
 use axum::Router;
-use axum::http::header::{HOST, ORIGIN, USER_AGENT};
+use axum::http::header::{ACCEPT, HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use std::sync::Arc;
@@ -79,6 +79,7 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
 /// mail are those of an address that the user has typed, and the browser may fetch either in advance.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
     let is_browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+        || headers.get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"image/"))
         || BROWSER_HEADERS.iter().any(|name| headers.contains_key(*name));
     is_browser.then(|| (StatusCode::FORBIDDEN, [NO_FRAMES], Html(CONFIRM)).into_response())
 }

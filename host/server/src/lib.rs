@@ -53,7 +53,7 @@ use signals::{OtherSignals, StopSignals};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
-pub use storage::lock;
+pub use storage::{check_owner, lock};
 use supervisor::{Notification, Supervisor};
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;

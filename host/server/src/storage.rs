@@ -2,7 +2,7 @@
 
 mod data_dir;
 
-pub use data_dir::lock;
+pub use data_dir::{check_owner, lock};
 
 use super::PROGRESS_INTERVAL;
 use crate::adapters::{self, Chosen};

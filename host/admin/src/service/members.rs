@@ -7,9 +7,11 @@ mod recovery;
 
 use super::rights::signer_and_message;
 use super::{AdminService, ring};
+use mks::security::Caller;
 use mks::service::status::advice_if_lost;
 use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
+use mks_logic::cluster::access::{AccessChange, Right};
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{ChangeRequest, Entry, Load, MemberState, Plan, Refusal, State};
 use mks_logic::model::id::{Epoch, KeyspaceId, NodeId};
@@ -202,13 +204,18 @@ impl AdminService {
         changes.iter().filter_map(note).collect()
     }
 
-    pub(super) fn epochs(&self) -> EpochsResponse {
+    /// The history of changes. Only the right `users` reveals what has changed of users and roles.
+    pub(super) fn epochs(&self, caller: &Caller) -> EpochsResponse {
         let state = self.committed_state();
+        let shows_users = caller.permit(&state).shows(Right::Users, "");
         let event = |event: &mks_logic::cluster::Event| EpochEvent {
             epoch: event.epoch.0,
             at_ms: event.at_ms,
             who: event.who.clone(),
-            what: event.what.clone(),
+            what: match shows_users || !AccessChange::is_detailed_in(&event.what) {
+                true => event.what.clone(),
+                false => "users or roles were changed; the right `users` shows the details".to_owned(),
+            },
             times: event.times,
         };
         EpochsResponse { epoch: state.epoch.0, events: state.history.iter().map(event).collect() }

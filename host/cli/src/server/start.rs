@@ -185,7 +185,12 @@ pub(crate) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
             let (_home, sandbox) = plugin::sandbox()?;
             adapters::choose(&config, &sandbox).map_err(|error| Failure::Usage(format!("{error:#}")))?;
             let node = config.node.id.0;
-            let warnings = [config.warnings(&sources), config.port_warnings()].concat();
+            let mut warnings = [config.warnings(&sources), config.port_warnings()].concat();
+            if config.node.data_dir.exists()
+                && let Err(error) = mks_server::check_owner(&config.node.data_dir)
+            {
+                warnings.push(format!("this user can't start the node: {error:#}"));
+            }
             if !output.is_json() {
                 warnings.iter().for_each(|warning| output.remark(&format!("WARNING: {warning}")));
             }

@@ -13,7 +13,7 @@ const ROOT: u32 = 0;
 /// The permission bits of the group and of other users.
 const SHARED_BITS: u32 = 0o077;
 /// What a data directory has that may hold values, parameters of plugins, or the hashes of passwords.
-const PRIVATE_ENTRIES: [&str; 4] = ["store", "plugins", "member", "member.copy"];
+const PRIVATE_ENTRIES: [&str; 5] = ["store", "plugins", "member", "member.copy", "vote"];
 
 /// Locks the data directory exclusively, and makes its content private. The lock is released when the process exits,
 /// even by a crash. A missing directory is created.
@@ -54,7 +54,10 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
 ///
 /// The owner is the user who has opened the directory first. A volume of Kubernetes belongs to root, who shares it with
 /// the user of the pod through a group.
-fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
+///
+/// # Errors
+/// If the directory belongs to another user, or can't be read.
+pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     let shown = data_dir.display();
     let directory = fs::metadata(data_dir).with_context(|| format!("can't read the data directory {shown}"))?;
     let may_write = |path: &Path| access(path, Access::WRITE_OK).is_ok();
@@ -66,6 +69,14 @@ fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
     let caller = geteuid().as_raw();
     if caller == owner || is_shared && caller != ROOT {
         return Ok(());
+    }
+    if caller == directory.uid() && caller != ROOT {
+        bail!(
+            "{} belongs to the user {}, who has opened this data directory before. Nothing was changed; take its files \
+             back with: sudo chown -R {caller} {shown}",
+            lock.display(),
+            user_name(owner),
+        );
     }
     bail!(
         "the data directory {shown} belongs to the user {owner}, and this command runs as {name}. Nothing was changed. \

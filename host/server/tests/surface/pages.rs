@@ -56,6 +56,7 @@ async fn a_browser_writes_with_a_get_only_after_a_confirmation() {
         "sec-fetch-site: none\r\n",
         "sec-fetch-site: same-origin\r\nsec-fetch-dest: image\r\n",
         "sec-purpose: prefetch\r\n",
+        "user-agent: a mail program\r\naccept: image/*\r\n",
         "referer: http://n:81/\r\n",
         "origin: https://kv.example.org\r\n",
         "upgrade-insecure-requests: 1\r\n",
