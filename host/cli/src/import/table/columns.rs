@@ -177,7 +177,10 @@ impl Columns {
                 let cell = Value::from(String::from_utf8_lossy(&self.cell(row, at)?));
                 members.push(format!("{}:{cell}", Value::from(title.as_str())));
             } else if row.get(at).is_some_and(|cell| !cell.trim_ascii().is_empty()) {
-                return Err(format!("has a value in column {}, which has no title. Name all with --columns", at + 1));
+                return Err(format!(
+                    "has a value in column {}, which has no title. Name all with --columns and --title-row",
+                    at + 1
+                ));
             }
         }
         Ok(format!("{{{}}}", members.join(",")).into())

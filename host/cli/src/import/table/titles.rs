@@ -32,10 +32,12 @@ pub(super) fn is_title_row(cells: &[String], later: &[ByteRecord], options: &Opt
     }
     let cells: Vec<String> = cells.iter().map(|cell| cell.to_lowercase()).collect();
     let has = |name: &str| cells.contains(&name.trim().to_lowercase());
-    let is_likely =
-        has_word_above_numbers(&cells, later) || cells.iter().all(|cell| USUAL_TITLES.contains(&cell.as_str()));
+    let filled = Vec::from_iter(cells.iter().filter(|cell| !cell.is_empty()));
+    let are_all = |is_title: &dyn Fn(&str) -> bool| !filled.is_empty() && filled.iter().all(|cell| is_title(cell));
+    let is_likely = has_word_above_numbers(&cells, later)
+        || filled.len() >= cells.len().min(2) && are_all(&|cell| USUAL_TITLES.contains(&cell));
     if !options.columns.is_empty() {
-        let has_the_names = options.columns.iter().all(|name| has(name));
+        let has_the_names = are_all(&|cell| options.columns.iter().any(|name| name.trim().to_lowercase() == cell));
         ensure!(!is_likely && !has_the_names, "it looks like a title row. {ASK_FOR_TITLE}");
         return Ok(false);
     }
