@@ -205,12 +205,15 @@ impl World {
         let has_succeeded = |job: &Job| job.cluster == "ours" && job.state == JobState::Succeeded;
         self.is_restored |= state == Restore::Done && self.objects.job.as_ref().is_some_and(has_succeeded);
         assert!(state != Restore::Done || self.is_restored, "no Job has succeeded");
-        self.objects.volumes.get_mut(&number).unwrap().restore = Some(state);
+        let before = self.objects.volumes.get_mut(&number).unwrap().restore.replace(state);
+        assert!(before != Some(Restore::Done), "the record of a restore is overwritten");
     }
 
     fn start_restore(&mut self) {
         assert!(!self.was_open && self.schedule.is_none(), "a restore begins in a store that is in use");
-        assert!(!self.is_restored, "a second restore begins");
+        // If the Job is gone, and so is the only volume that had recorded its success, nothing tells of that restore.
+        let is_recorded = self.objects.volumes.values().any(|volume| volume.restore == Some(Restore::Done));
+        assert!(!is_recorded, "a second restore begins");
         let revision = self.objects.restore_revision.clone();
         let job = Job { cluster: "ours".into(), revision, state: JobState::Active, is_ending: false };
         assert!(self.objects.job.replace(job).is_none());
