@@ -173,7 +173,7 @@ async fn the_author_of_a_schema_learns_what_is_not_checked() {
     for (options, passes, expected) in [
         (String::new(), false, "accepts every"),
         (part.to_owned(), false, "add --param strict=false"),
-        (format!("{part} --param strict=false"), false, "uuid"),
+        (format!("{part} --param strict=false"), false, "must be a UUID"),
         (format!("{part} --param strict=false --param format=ignore"), true, "`maxlength` is ignored"),
     ] {
         let checked = shell.run(&format!("{check} {options} 2>&1"));

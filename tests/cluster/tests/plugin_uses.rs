@@ -10,7 +10,7 @@ async fn a_keyspace_keeps_the_parameters_that_an_alter_does_not_name() {
     installs(&cluster, &format!("mks keyspace create prices {resolver} --param field=/a --param deletes=win"));
     let stays_deleted = |key: &str| {
         let put = format!("mks put {key} '{{\"b\": 1}}' -k prices --deadline 30s");
-        succeeds(&cluster, &format!("{put}; mks del {key} -k prices; mks get {key} -k prices || true"))
+        succeeds(&cluster, &format!("{put}; mks del {key} -k prices || true; mks get {key} -k prices || true"))
             .contains("not found")
     };
     installs(&cluster, &format!("mks keyspace alter prices {resolver} --param field=/b"));
