@@ -1,4 +1,4 @@
-//! Tests of the repository itself: links lead somewhere, code follows its rules, and crates depend only on those below them.
+//! Tests of the repository itself: links lead somewhere, code follows its rules, and crates keep their order.
 //!
 //! These tests only read files. None of them runs a node.
 

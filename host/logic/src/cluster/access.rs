@@ -4,8 +4,8 @@
 //! invalidation. The node verifies secrets and expiry times before it makes a [`Credential`].
 
 mod grant;
-mod change;
 mod history;
+mod change;
 
 pub use change::{AccessChange, UserChange};
 pub use grant::{Grant, Right, matches_pattern};

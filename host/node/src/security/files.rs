@@ -47,7 +47,7 @@ impl Blocklist {
 
     /// A blocked certificate takes the tokens along that were created with it, as a revoked one does.
     pub(super) fn lists(&self, proof: &Proof, history: &AccessHistory) -> bool {
-        let has_key = |credential: &Credential| matches!(credential, Credential::Certificate { key, .. } if self.keys.contains(key));
+        let has_key = |it: &Credential| matches!(it, Credential::Certificate { key, .. } if self.keys.contains(key));
         let has_token = |id: &u64| self.tokens.contains(id) || history.author_of(*id).is_some_and(has_key);
         self.users.contains(&proof.user)
             || has_key(&proof.credential)

@@ -1,7 +1,8 @@
 //! Changes to users, roles and tokens. A change lists only what to add, remove or modify. So it cannot accidentally
 //! restore a right that a concurrent change has revoked.
 
-use super::{ADMIN, Access, AccessHistory, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
+use super::history::{AccessHistory, REMOVED_USERS_MAX};
+use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
 use crate::cluster::{
     ACCESS_HISTORY_LEVEL, ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State, TOKEN_EVICTION_LEVEL,
@@ -321,6 +322,32 @@ fn format_list<T: fmt::Display>(items: &BTreeSet<T>) -> String {
 }
 
 /// Describes an access control change for `mks epoch` and the audit log, without password or token hashes.
+impl AccessHistory {
+    /// Records a change that has led to `access`. `own_author` is its author, if it concerns the author's own account.
+    ///
+    /// The end of a password or a certificate ends the tokens that were created with it, as a thief may hold them.
+    fn record(&mut self, access: &mut Access, change: &AccessChange, own_author: Option<&Credential>) {
+        let is_ended = |author: &Credential| match (author, change) {
+            (Credential::Login { user, .. }, AccessChange::AlterUser(UserChange { name, password, .. })) => {
+                user == name && password.is_some()
+            }
+            (Credential::Certificate { key, .. }, AccessChange::RevokeKey(revoked)) => key == revoked,
+            _ => false,
+        };
+        access.tokens.retain(|id, _| !self.token_authors.get(id).is_some_and(is_ended));
+        self.token_authors.retain(|id, _| access.tokens.contains_key(id));
+        self.removed_users.retain(|name| !access.users.contains_key(name));
+        match change {
+            AccessChange::AddToken(id, _) => self.token_authors.extend(own_author.map(|author| (*id, author.clone()))),
+            AccessChange::RemoveUser(name) => {
+                self.removed_users.push_front(name.clone());
+                self.removed_users.truncate(REMOVED_USERS_MAX);
+            }
+            _ => {}
+        }
+    }
+}
+
 impl AccessChange {
     /// Whether an event of the history has the text of a change that names users, roles, tokens or certificates.
     #[must_use]

@@ -1,20 +1,20 @@
 //! What access control remembers of earlier changes, so that no credential outlives the one that an operator has ended.
 
-use super::{Access, AccessChange, Credential, UserChange};
+use super::{Access, Credential};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
 /// How many names of removed users are kept.
-const REMOVED_USERS_MAX: usize = 1_024;
+pub(super) const REMOVED_USERS_MAX: usize = 1_024;
 
 /// It is no part of [`Access`], whose format earlier releases read.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AccessHistory {
     /// For each API token that its own user has created, the credential that did so.
-    token_authors: BTreeMap<u64, Credential>,
+    pub(super) token_authors: BTreeMap<u64, Credential>,
     /// The latest comes first.
-    removed_users: VecDeque<String>,
+    pub(super) removed_users: VecDeque<String>,
 }
 
 impl AccessHistory {
@@ -38,30 +38,6 @@ impl AccessHistory {
             if self.removed_users.len() < REMOVED_USERS_MAX && !self.has_removed(name) {
                 self.removed_users.push_back(name.clone());
             }
-        }
-    }
-
-    /// Records a change that has led to `access`. `own_author` is its author, if it concerns the author's own account.
-    ///
-    /// The end of a password or a certificate ends the tokens that were created with it, as a thief may hold them.
-    pub(super) fn record(&mut self, access: &mut Access, change: &AccessChange, own_author: Option<&Credential>) {
-        let is_ended = |author: &Credential| match (author, change) {
-            (Credential::Login { user, .. }, AccessChange::AlterUser(UserChange { name, password, .. })) => {
-                user == name && password.is_some()
-            }
-            (Credential::Certificate { key, .. }, AccessChange::RevokeKey(revoked)) => key == revoked,
-            _ => false,
-        };
-        access.tokens.retain(|id, _| !self.token_authors.get(id).is_some_and(is_ended));
-        self.token_authors.retain(|id, _| access.tokens.contains_key(id));
-        self.removed_users.retain(|name| !access.users.contains_key(name));
-        match change {
-            AccessChange::AddToken(id, _) => self.token_authors.extend(own_author.map(|author| (*id, author.clone()))),
-            AccessChange::RemoveUser(name) => {
-                self.removed_users.push_front(name.clone());
-                self.removed_users.truncate(REMOVED_USERS_MAX);
-            }
-            _ => {}
         }
     }
 }
