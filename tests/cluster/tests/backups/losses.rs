@@ -27,11 +27,14 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     assert!(doctor().contains("DATA_LOST") && doctor().contains(advice), "{}", doctor());
     let lacking = shell.incomplete("backup create tuesday $REPO")["lacking"].to_string();
     assert!(lacking.contains("accept-loss orders") && lacking.contains("accept-loss locks"), "{lacking}");
-    let is_refused = |key: &String| shell.run(&format!("mks get {key} -k locks")).stderr.contains("DATA_LOST");
-    let lost = (1..=40).map(|number| format!("k{number}")).find(is_refused).expect("node 3 had a third of the keys");
+    // The keyspace is part of what selects a key's partition.
+    let [lost, lost_order] = ["locks", "orders"].map(|keyspace| {
+        let is_refused = |key: &String| shell.run(&format!("mks get {key} -k {keyspace}")).stderr.contains("DATA_LOST");
+        (1..=40).map(|number| format!("k{number}")).find(is_refused).expect("node 3 had a third of the keys")
+    });
     let take = format!("mks put {lost} taken -k locks --if-absent");
     shell.fails(&take, 1, &["DATA_LOST", "mks keyspace accept-loss locks"]);
-    for read in [format!("get {lost}"), "list --count".to_owned(), "export".to_owned()] {
+    for read in [format!("get {lost_order}"), "list --count".to_owned(), "export".to_owned()] {
         shell.fails(&format!("mks {read} -k orders"), 1, &["DATA_LOST", "mks keyspace accept-loss orders"]);
     }
     assert!((1..KEYS as usize).contains(&shell.export("--keyspace orders --r 1").len()));
