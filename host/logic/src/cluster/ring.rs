@@ -254,22 +254,23 @@ impl Ring {
         Self { width, owners: self.iter().flat_map(row).copied().collect() }
     }
 
-    /// Builds a ring as wide as `next`, in which each partition keeps its owners in front, and gains others of `next`.
+    /// Builds a ring as wide as `next`. Each partition keeps its first `n` owners, and then has others of `next`.
     #[must_use]
-    pub fn widened(&self, next: &Self) -> Self {
+    pub fn widened(&self, n: u8, next: &Self) -> Self {
         let mut owners = Vec::new();
-        for (partition, row) in self.iter() {
+        for (partition, _) in self.iter() {
+            let row = self.owners(partition, n);
             let added = next.owners(partition, next.width).iter().filter(|node| !row.contains(node));
             owners.extend(row.iter().chain(added).take(next.width.into()));
         }
         Self { width: next.width, owners }
     }
 
-    /// Whether each partition has its owners of `base` in front, and then distinct nodes that satisfy `may_own`.
+    /// Whether each partition has its first `n` owners of `base`, and then distinct nodes that satisfy `may_own`.
     #[must_use]
-    pub fn widens(&self, base: &Self, may_own: impl Fn(NodeId) -> bool) -> bool {
+    pub fn widens(&self, base: &Self, n: u8, may_own: impl Fn(NodeId) -> bool) -> bool {
         let is_valid = |(partition, row): (PartitionId, &[NodeId])| {
-            row.starts_with(base.owners(partition, base.width))
+            row.starts_with(base.owners(partition, n))
                 && row.iter().enumerate().all(|(place, node)| may_own(*node) && !row[..place].contains(node))
         };
         self.owners.len() == base.partitions() * usize::from(self.width) && self.iter().all(is_valid)

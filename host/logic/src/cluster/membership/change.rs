@@ -237,7 +237,7 @@ impl State {
             return None;
         }
         let balanced = self.solve().ok()?;
-        let ring = if self.widens_first() { base.widened(&balanced) } else { balanced };
+        let ring = if self.widens_first() { base.widened(self.widest(), &balanced) } else { balanced };
         Some(Entry::Begin { requested_changes: self.requested_changes, ring })
     }
 
@@ -277,7 +277,7 @@ impl State {
             )));
         }
         if self.widens_first() {
-            if !ring.widens(base, |node| self.is_up(node)) {
+            if !ring.widens(base, self.widest(), |node| self.is_up(node)) {
                 return Err(Refusal::Invalid("until N has risen, a new ring must keep the present owners".into()));
             }
             // The requests stay pending, so that a balanced ring follows.
@@ -459,7 +459,7 @@ impl State {
     /// (`docs/design/membership.md`). For a partition that has returned, the same holds for the new owners.
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
-        if self.awaits_new_owner(change) {
+        if self.awaited_new_owners().next().is_some() {
             return false;
         }
         let replications = self.replications();

@@ -6,7 +6,6 @@
 //! While N rises, no owner gives up a copy. The ring first gains places behind the present owners, then N rises, and
 //! only then is the ring balanced.
 
-use super::change::Change;
 use crate::cluster::{COPIES_RULES_LEVEL, Copies, Keyspace, MemberState, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId};
 use alloc::format;
@@ -87,14 +86,14 @@ impl State {
         (wanted.n > possible && !self.regions.exist()).then_some(lowered)
     }
 
-    /// The requested N of the keyspaces that rise from fewer than three copies. Empty if the ring must first get rid of
-    /// an owner.
+    /// The requested N of the keyspaces that rise from fewer than three copies. Empty if a member with data must first
+    /// hand it over.
     fn urgent_rises(&self) -> impl Iterator<Item = u8> + '_ {
         let is_urgent = |(id, wanted): &(&KeyspaceId, &Copies)| {
             self.keyspaces.get(id).is_some_and(|keyspace| keyspace.n < wanted.n.min(N_DEFAULT))
                 && self.level >= COPIES_RULES_LEVEL
                 && !self.regions.exist()
-                && self.members.keys().all(|node| self.is_up(*node) || !self.owns_anything(*node))
+                && self.members.keys().all(|node| self.is_up(*node) || !self.has_data(*node))
         };
         self.wanted.iter().filter(is_urgent).map(|(_, wanted)| wanted.n)
     }
@@ -103,24 +102,38 @@ impl State {
         self.members.get(&node).is_some_and(|member| member.state == MemberState::Up)
     }
 
-    /// Whether the next ring only adds places behind the present owners, and leaves the balancing to a later one.
+    /// Whether a member has a place in the present ring that some keyspace uses.
+    fn has_data(&self, node: NodeId) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.owned_by(node, self.widest()) > 0)
+    }
+
+    /// Whether the ring has `n` places, and all its owners are up.
+    fn has_places(&self, n: u8) -> bool {
+        n <= self.ring_width() && self.members.keys().all(|node| self.is_up(*node) || !self.owns_anything(*node))
+    }
+
+    /// Whether the next ring only fills the places behind the present owners, and leaves the balancing to a later one.
     pub(super) fn widens_first(&self) -> bool {
-        self.next_width() > self.ring_width() && self.urgent_rises().any(|n| n > self.ring_width())
+        self.urgent_rises().any(|n| n <= self.next_width() && !self.has_places(n))
     }
 
     /// Whether an N can rise in the present ring, and does so before a requested ring begins.
     pub(super) fn raises_first(&self) -> bool {
-        self.urgent_rises().any(|n| n <= self.ring_width())
+        self.urgent_rises().any(|n| self.has_places(n))
     }
 
-    /// Whether `change` widens the ring for a rise of N, and a new owner has not confirmed it yet. Once N rises, writes
-    /// need the new owners.
-    pub(super) fn awaits_new_owner(&self, change: &Change) -> bool {
-        let is_new = |node: NodeId| self.ring.as_ref().is_some_and(|ring| ring.owned_by(node, ring.width()) == 0);
-        let is_awaited = |node: &NodeId| {
-            !change.seen.contains(node) && is_new(*node) && change.next.owned_by(*node, change.next.width()) > 0
-        };
-        change.next.width() > self.ring_width() && self.widens_first() && self.members.keys().any(is_awaited)
+    /// The new owners that must confirm the running change, because it prepares a rise of N. Once N rises, writes need
+    /// them.
+    pub fn awaited_new_owners(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let change = self.change.as_ref().filter(|change| change.copies.is_empty() && self.widens_first());
+        change.into_iter().flat_map(move |change| {
+            let is_new =
+                move |node: NodeId| !self.has_data(node) && change.next.owned_by(node, change.next.width()) > 0;
+            self.members
+                .keys()
+                .copied()
+                .filter(move |node| self.is_up(*node) && is_new(*node) && !change.seen.contains(node))
+        })
     }
 
     /// The keyspaces whose wanted N differs in the state `then`, each with its N here and there.

@@ -43,7 +43,9 @@ pub(super) fn hold_all(state: &mut State) {
 fn see_all(state: &mut State) {
     let members: Vec<NodeId> = state.members.keys().copied().collect();
     for node in members {
-        if let Some(change) = state.change.as_ref().map(|change| change.id) {
+        if let Some(change) =
+            state.change.as_ref().filter(|change| !change.seen.contains(&node)).map(|change| change.id)
+        {
             apply(state, &[Entry::Seen { change, node }]);
         }
     }

@@ -61,11 +61,19 @@ fn n_skips_two_and_rises_to_three() {
 
 #[test]
 fn no_owner_gives_up_a_copy_before_n_has_risen() {
-    for joining in [&[accept(2), accept(3)][..], &[accept(2), accept(3), accept(4)]] {
+    let replace =
+        Entry::Change { request: ChangeRequest::Replace { gone: NodeId(3), by: NodeId(4), dead: true }, seen: None };
+    for (last, during_the_first_change) in [(3, None), (4, None), (3, Some(replace)), (4, Some(leave(4, false)))] {
         let mut state = cluster(1, LEVEL);
-        apply(&mut state, joining);
+        apply(&mut state, &Vec::from_iter((2..=last).map(accept)));
         let balanced = Entry::Begin { requested_changes: state.requested_changes, ring: state.solve().unwrap() };
         check_refusal("a balanced ring comes last", &state, &balanced, Why::Invalid("keep the present owners"));
+        if let Some(request) = during_the_first_change {
+            let begin = state.due().unwrap();
+            apply(&mut state, &[begin, request]);
+            assert!(state.awaited_new_owners().any(|node| node == NodeId(2)));
+            complete(&mut state);
+        }
         while has(&state, DEFAULT).0 == 1 {
             let begin = state.due().unwrap();
             apply(&mut state, &[begin]);

@@ -94,6 +94,14 @@ fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
 }
 
 fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -> String {
+    let awaited = Vec::from_iter(state.awaited_new_owners().map(|node| describe_member(state, node, is_down)));
+    if change.closing.is_some() && !awaited.is_empty() {
+        let awaited = awaited.join(", ");
+        return format!(
+            "change {} prepares more copies, and waits until the new owners have confirmed it: {awaited}",
+            change.id
+        );
+    }
     if change.closing.is_some() {
         let silent = state.members.iter().filter(|(node, member)| {
             owns_now(state, **node) && member.state != MemberState::Dead && !change.seen.contains(node)
