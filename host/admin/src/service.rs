@@ -78,6 +78,7 @@ impl AdminService {
     }
 
     async fn propose(&self, entry: Entry) -> Result<Applied, Fault> {
+        self.handle.check_upgraded()?;
         self.handle.propose(entry).await.map_err(Fault::from)
     }
 

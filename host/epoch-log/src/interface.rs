@@ -59,6 +59,27 @@ pub struct LogStatus {
     pub voters: Vec<NodeId>,
     /// Members that replicate the log but don't vote.
     pub learners: Vec<NodeId>,
+    /// The members that kept the feature level from rising when this node last asked them.
+    pub behind: Vec<(NodeId, Behind)>,
+}
+
+/// Why a member keeps the feature level from rising.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Behind {
+    OlderRelease,
+    Silent,
+}
+
+impl Behind {
+    /// Names each of the members with its reason.
+    #[must_use]
+    pub fn describe(members: &[(NodeId, Self)]) -> String {
+        let describe = |(node, reason): &(NodeId, Self)| match reason {
+            Self::OlderRelease => format!("{node} runs an older release"),
+            Self::Silent => format!("{node} does not answer"),
+        };
+        Vec::from_iter(members.iter().map(describe)).join(", ")
+    }
 }
 
 /// Why a proposal failed.

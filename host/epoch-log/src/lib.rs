@@ -23,7 +23,7 @@ mod raft_log;
 
 pub use identity::Identity;
 pub use identity::member_file::stored_state;
-pub use interface::{EpochLog, Fence, LogStatus, ProposeError, RecoveryRequest, Survey};
+pub use interface::{Behind, EpochLog, Fence, LogStatus, ProposeError, RecoveryRequest, Survey};
 pub use options::{Options, StartError, Timing};
 pub use raft_log::RaftLog;
 pub use seeds::access::lacks_access_control;

@@ -120,6 +120,7 @@ impl RaftLog {
             last_contact,
             fenced: watch::Sender::new(None),
             served: Semaphore::new(SERVED_MAX),
+            behind: Mutex::default(),
         });
         Ok(Arc::new(Self { tasks: Mutex::new(spawn_tasks(&core)), core }))
     }
@@ -184,6 +185,7 @@ impl EpochLog for RaftLog {
             applied: metrics.last_applied.map_or(0, |applied| applied.index),
             voters: membership.voter_ids().map(NodeId).collect(),
             learners: membership.learner_ids().map(NodeId).collect(),
+            behind: self.core.behind.lock().clone(),
         }
     }
 

@@ -51,6 +51,8 @@ pub(super) struct SharedLog {
     pub(super) last_contact: Arc<LastContact>,
     pub(super) fenced: watch::Sender<Option<Fence>>,
     pub(super) served: Semaphore,
+    /// See [`crate::LogStatus::behind`].
+    pub(super) behind: Mutex<Vec<(NodeId, crate::Behind)>>,
 }
 
 impl SharedLog {

@@ -205,7 +205,7 @@ impl Cluster {
                 Some(candidate) if candidate != node => Timing { election_ms: NO_ELECTION_MS, ..self.timing },
                 _ => self.timing,
             },
-            level: if self.old.contains(&node) { 0 } else { LEVEL },
+            level: if self.old.contains(&node) { mks_logic::cluster::SERVING_LEVEL } else { LEVEL },
         }
     }
 

@@ -38,6 +38,7 @@ codes! {
     StoreOpening = "STORE_OPENING", Act, Node;
     NoCluster = "NO_CLUSTER", Critical, Node;
     Forming = "FORMING", Critical, Cluster;
+    AwaitsUpgrade = "AWAITS_UPGRADE", Critical, Cluster;
     DigestsLoading = "DIGESTS_LOADING", Act, Node;
     PluginsLoading = "PLUGINS_LOADING", Act, Node;
     NotAdmitted = "NOT_ADMITTED", Critical, Node;

@@ -18,7 +18,7 @@ use mks::service::status;
 use mks_admin::backup::LocalSource;
 use mks_epoch_log::storage::RetryingStore;
 use mks_epoch_log::{EpochLog, RaftLog};
-use mks_logic::cluster::State;
+use mks_logic::cluster::{SERVING_LEVEL, State};
 use mks_logic::index::digest::DigestTable;
 use mks_logic::model::id::NodeId;
 use mks_logic::node::{Node, NodeOptions};
@@ -88,7 +88,7 @@ impl BootedNode {
         // Stop the event loop only after the client ports have closed. The event loop must answer the requests that are
         // still in flight.
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
-        let ended = match self.cluster_known().await {
+        let ended = match self.until_serving(&handle).await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
                 Ok(Some((digests, scrub))) if self.load_plugins(&state).await? => {
                     self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -136,16 +136,23 @@ impl BootedNode {
         }
     }
 
-    /// Waits until the cluster state has a cluster id, and knows what a new store lacks. `None` if the node stops
-    /// before that.
-    async fn cluster_known(&mut self) -> anyhow::Result<Option<Arc<State>>> {
+    /// Waits until the cluster has a level at which this node serves, and knows what a new store lacks. `None` if the
+    /// node stops before that. Meanwhile operators see each new state, and can replace a lost member.
+    async fn until_serving(&mut self, handle: &Handle) -> anyhow::Result<Option<Arc<State>>> {
         let mut states = self.log.watch();
         let mut fenced = self.log.fenced();
         let known = async {
             if let Some(salvage) = self.salvage.take() {
                 self.rebuilder.begin(salvage, &self.log, &self.opened.store).await?;
             }
-            Ok(Some(states.wait_for(|state| state.cluster != 0).await.context("the epoch log has stopped")?.clone()))
+            loop {
+                let state = Arc::clone(&states.borrow_and_update());
+                handle.state.store(Arc::clone(&state));
+                if state.level >= SERVING_LEVEL {
+                    return Ok(Some(state));
+                }
+                states.changed().await.context("the epoch log has stopped")?;
+            }
         };
         tokio::select! {
             known = known => known,

@@ -38,6 +38,7 @@ impl AdminService {
         mut request: AlterKeyspaceRequest,
         sign: impl SignEntry,
     ) -> Result<KeyspaceResponse, Fault> {
+        self.handle.check_upgraded()?;
         if request.accept_loss {
             return self.accept_loss(request, sign).await;
         }

@@ -1,10 +1,12 @@
 //! Raises the cluster's feature level ([`mks_logic::cluster::LEVEL`]). The leader queries the level of every member's
-//! release, and proposes the highest level that all of them support.
+//! release, and proposes the highest level that all of them support. While the level is too low to serve, every member
+//! asks, so that it can tell its operator for whom it waits.
 
+use crate::interface::Behind;
 use crate::shared::{SharedLog, wait_for_change};
 use crate::wire::{Release, request_status};
 use futures_util::future::join_all;
-use mks_logic::cluster::{Entry, MemberState, State};
+use mks_logic::cluster::{Entry, MemberState, SERVING_LEVEL, State};
 use mks_logic::model::id::NodeId;
 use mks_os::clock::wall_ms;
 use mks_pacing::Backoff;
@@ -12,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// The longest pause between the leader's checks of whether all members support a newer protocol version.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +36,6 @@ pub(crate) async fn run(core: Arc<SharedLog>) {
     let mut asked = MemberBootIds::new();
     let mut next = Instant::now();
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
-    let mut reported = String::new();
     loop {
         let now = Arc::clone(&state.borrow_and_update());
         if now.level >= core.options.level {
@@ -46,16 +47,18 @@ pub(crate) async fn run(core: Arc<SharedLog>) {
             next = Instant::now();
             backoff.reset();
         }
-        if core.is_leader() && Instant::now() >= next {
+        let asks = core.is_leader() || now.awaits_upgrade();
+        if asks && Instant::now() >= next {
             let releases = query_releases(&core, &now).await;
-            match now.level_entry(|node, boot_id| supports(&releases, node, boot_id)) {
-                Some(entry) => raise(&core, entry).await,
-                None => report(&core, &now, &releases, &mut reported),
+            if core.is_leader()
+                && let Some(entry) = now.level_entry(|node, boot_id| supports(&releases, node, boot_id))
+            {
+                raise(&core, entry).await;
             }
+            report(&core, &now, &releases);
             next = Instant::now() + backoff.next_pause();
         }
-        let until =
-            if core.is_leader() { next.min(Instant::now() + POLL_INTERVAL) } else { Instant::now() + POLL_INTERVAL };
+        let until = if asks { next.min(Instant::now() + POLL_INTERVAL) } else { Instant::now() + POLL_INTERVAL };
         wait_for_change(&mut state, until).await;
     }
 }
@@ -80,7 +83,7 @@ async fn query_releases(core: &SharedLog, state: &State) -> BTreeMap<NodeId, Rel
 }
 
 /// Returns the highest protocol version that `node` supports, or `None` if its current process (`boot_id`) has not
-/// reported one. The oldest release never does.
+/// reported one.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -95,23 +98,21 @@ async fn raise(core: &SharedLog, entry: Entry) {
     }
 }
 
-/// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
-/// respond. Logs only when that list changes.
-fn report(core: &SharedLog, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // Members on an older release don't block a new cluster from forming, so don't log them yet. They do block it if it
-    // needs access control, which they lack.
-    if state.ring.is_none() && !core.options.users {
+/// Records the members that keep the level from rising, and logs them when they change.
+fn report(core: &SharedLog, state: &State, releases: &BTreeMap<NodeId, Release>) {
+    let behind = |node: NodeId| match releases.get(&node) {
+        Some(release) => (release.level <= state.level.max(SERVING_LEVEL - 1)).then_some((node, Behind::OlderRelease)),
+        None => Some((node, Behind::Silent)),
+    };
+    let behind = Vec::from_iter(boot_ids(state).into_keys().filter_map(behind));
+    let before = std::mem::replace(&mut *core.behind.lock(), behind.clone());
+    if behind.is_empty() || behind == before || state.ring.is_none() {
         return;
     }
-    let behind = |node: NodeId| match releases.get(&node) {
-        Some(release) => (release.level <= state.level).then(|| format!("{node} runs an older release")),
-        None => Some(format!("{node} does not answer")),
-    };
-    let behind = boot_ids(state).into_keys().filter_map(behind).collect::<Vec<_>>().join(", ");
-    if !behind.is_empty() && behind != *reported {
-        let level = state.level;
-        let supported = core.options.level;
-        info!(level, supported, "features of newer releases stay off until all members support them: {behind}");
-        *reported = behind;
+    let (level, supported, members) = (state.level, core.options.level, Behind::describe(&behind));
+    if state.awaits_upgrade() {
+        warn!(level, supported, "this node serves only once all members run 0.4.0 or later: {members}");
+    } else {
+        info!(level, supported, "features of newer releases stay off until all members support them: {members}");
     }
 }

@@ -8,7 +8,7 @@ use super::election::both_majorities_can_follow;
 use crate::propose::has_majority;
 use crate::shared::{SharedLog, wait_for_change};
 use mks_logic::cluster::access::{AccessChange, Credential};
-use mks_logic::cluster::{ACCESS_LEVEL, ChangeRequest, Entry, Member, MemberState, State};
+use mks_logic::cluster::{ChangeRequest, Entry, Member, MemberState, SERVING_LEVEL, State};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_os::clock::wall_ms;
 use mks_pacing::Backoff;
@@ -34,9 +34,6 @@ const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 const VOTER_LAG_MAX: u64 = 64;
 /// How long the leader of a new cluster waits for learners to become voters before it assigns partitions anyway.
 const VOTERS_WAIT: Duration = Duration::from_secs(15);
-/// How long the leader of a new cluster waits for the cluster to switch to the newest protocol version. After this
-/// time, the leader assigns partitions anyway.
-const LEVEL_WAIT: Duration = Duration::from_secs(2);
 /// Requests to change the membership that arrive within this time of each other are combined into one ring change. Each
 /// ring change moves data, so fewer changes are cheaper.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
@@ -128,12 +125,12 @@ async fn next_entry(core: &SharedLog, state: &Arc<State>, seen: &LeaderObservati
         if !has_all_voters(core.metrics().membership_config.membership(), state) && complete.elapsed() < VOTERS_WAIT {
             return None;
         }
-        if state.level < options.level && complete.elapsed() < LEVEL_WAIT {
+        // The level rises at once to the highest that all members support.
+        if state.level < SERVING_LEVEL {
             return None;
         }
         if options.users && state.access.revision == 0 {
-            let entry = Entry::Access { author: Credential::Root, change: Box::new(AccessChange::Initialize) };
-            return (state.level >= ACCESS_LEVEL).then_some(entry);
+            return Some(Entry::Access { author: Credential::Root, change: Box::new(AccessChange::Initialize) });
         }
         let state = Arc::clone(state);
         return tokio::task::spawn_blocking(move || state.form_entry()).await.ok()?;

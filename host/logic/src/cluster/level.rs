@@ -32,6 +32,10 @@ use alloc::format;
 ///   [`ACCESS_HISTORY_LEVEL`].
 pub const LEVEL: u32 = 9;
 
+/// The lowest level at which a node serves: that of the last release. Below it, a node only follows the epoch log
+/// until all members are upgraded. The lower levels matter only to the state machine, which replays old entries.
+pub const SERVING_LEVEL: u32 = 8;
+
 /// From this feature level on, the epoch log has a [`super::CopiesRule`] for each new keyspace.
 pub const COPIES_RULES_LEVEL: u32 = 9;
 
@@ -191,6 +195,12 @@ pub const PAUSE_LEVEL: u32 = 1;
 pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
+    /// Whether the cluster has the data of an earlier release, and serves only once its level has risen.
+    #[must_use]
+    pub const fn awaits_upgrade(&self) -> bool {
+        self.ring.is_some() && self.level < SERVING_LEVEL
+    }
+
     /// The members that were not declared dead. All of them must support a feature level before the cluster uses it.
     fn living_members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
@@ -203,9 +213,7 @@ impl State {
     /// the member did not answer.
     #[must_use]
     pub fn level_entry(&self, supports: impl Fn(NodeId, u128) -> Option<u32>) -> Option<Entry> {
-        // Don't raise the feature level until all expected members have joined. A missing member may run an older
-        // release, and could not join at a higher level.
-        if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
+        if self.cluster == 0 {
             return None;
         }
         let level = self.living_members().map(|(node, member)| supports(node, member.boot_id)).min()??;

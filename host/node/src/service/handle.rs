@@ -162,6 +162,16 @@ impl Handle {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
+    /// Rejects a change while the cluster waits for its upgrade. Only its members can change then.
+    pub fn check_upgraded(&self) -> Result<(), Fault> {
+        if !self.epoch_log.watch().borrow().awaits_upgrade() {
+            return Ok(());
+        }
+        let message =
+            "nothing was changed, because all members must first run 0.4.0 or later. `mks status` names the others";
+        Err(Fault::new(Reason::NotUpgraded, message))
+    }
+
     /// Commits an entry to the epoch log, and waits until the event loop has the resulting epoch. So the caller's next
     /// request to this node sees the change.
     pub async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {

@@ -582,7 +582,7 @@ impl EpochLog for FakeLog {
 
     fn status(&self) -> LogStatus {
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
-        LogStatus { leader: *self.leader.lock().unwrap(), term: 5, applied: 17, voters, learners: Vec::new() }
+        LogStatus { leader: *self.leader.lock().unwrap(), term: 5, applied: 17, voters, ..LogStatus::default() }
     }
 
     fn recover(&self, _: RecoveryRequest) -> BoxFuture<'_, Result<Survey, Fault>> {

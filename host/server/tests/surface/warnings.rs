@@ -80,6 +80,8 @@ async fn from_start_to_stop(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::ClockUnchecked]).await;
     edit_view(&node, |view| (view.hears_clocks, view.clock_off_ms) = (true, Some(900)));
     seen.everywhere(&node, &[Code::ClockWrong]).await;
+    node.log.edit(|state| state.level = 7);
+    seen.everywhere(&node, &[Code::AwaitsUpgrade]).await;
     node.log.edit(|state| state.ring = None);
     seen.everywhere(&node, &[Code::Forming]).await;
     node.log.edit(|state| state.cluster = 0);

@@ -23,13 +23,14 @@ mod shapes;
 mod upgrade;
 
 use crate::engines::lacks_rocksdb;
+use crate::security::{fails, until_prints};
 use crate::space::{SHORT_EPOCHS, listed};
 use answers::{Answer, answer_of};
 use archive::{archives, start_unpacked, unpacked};
 use mks_logic::model::record::Record;
 use mks_logic::port::Table;
 use mks_store::Options;
-use mks_tests_cluster::{Cluster, Node, metric_sum, mks_at};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, metric_sum, mks_at};
 use std::ops::ControlFlow;
 use std::path::Path;
 
@@ -223,4 +224,29 @@ async fn a_released_single_node_on_rocksdb_opens_with_all_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_single_node_on_bitcask_opens_with_all_its_data() {
     assert_opens("single-bitcask").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is_replaced() {
+    let case = Case::named("cluster-fjall");
+    let archive = archives(case).into_iter().find(|path| path.to_string_lossy().contains("b3251cc")).unwrap();
+    let mut cluster = unpacked(case, &archive);
+    let (_, mut answers) = answers::read(&cluster.path(ANSWERS));
+    // This answer names node 3 as a holder of the plugin.
+    answers.retain(|answer| answer.command[0] != "plugin");
+    [1, 2].into_iter().for_each(|id| cluster.node_mut(id).start());
+    for id in [1, 2] {
+        let ready = format!("curl -s {}", cluster.node(id).url("/ready"));
+        until_prints(&cluster, &ready, "n3 does not answer. If a member is lost for good").await;
+    }
+    fails(&cluster, "mks keyspace create later", "NOT_UPGRADED");
+
+    cluster.add(4, &NodeSetup::joiner(&[1])).start();
+    until_prints(&cluster, "mks node replace 3 --by 4 --force && echo replaced", "replaced").await;
+    until_prints(&cluster, "mks moves --wait && echo moved", "moved").await;
+    for id in [1, 2, 4] {
+        let ready = format!("curl -sf {} && echo serves", cluster.node(id).url("/ready"));
+        until_prints(&cluster, &ready, "serves").await;
+    }
+    assert_answers(cluster.node(4), &answers, &archive);
 }

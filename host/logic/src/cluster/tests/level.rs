@@ -39,11 +39,9 @@ fn a_level_entry_is_refused_if_a_member_restarted_after_the_poll() {
 }
 
 #[test]
-fn a_cluster_that_forms_waits_for_all_expected_members() {
-    let mut state = after(&[found(), open(1, 11), open(2, 21)]);
-    assert_eq!(state.level_entry(all_support(1)), None, "n3 may run an older release");
-    state.apply(&open(3, 31)).unwrap();
-    assert!(state.level_entry(all_support(1)).is_some());
+fn a_new_cluster_gets_the_level_of_its_first_member() {
+    assert!(after(&[found(), open(1, 11)]).level_entry(all_support(1)).is_some());
+    assert_eq!(after(&[found()]).level_entry(all_support(1)), None);
     assert_eq!(State::default().level_entry(all_support(1)), None);
 }
 

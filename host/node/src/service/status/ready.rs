@@ -4,14 +4,31 @@ use super::disk::rebuilds;
 use super::nodes::SHOW_CLOCK;
 use super::{regions, speed};
 use crate::service::handle::Handle;
+use mks_epoch_log::Behind;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::MemberState;
+use mks_logic::model::id::NodeId;
 use std::sync::atomic::Ordering;
 
 /// Why load balancers should send this node no requests. `None`: it is ready.
 #[must_use]
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
     not_serving(handle).or_else(|| speed::not_ready(handle)).or_else(|| rebuilds::not_ready(handle))
+}
+
+fn awaits_upgrade(handle: &Handle) -> Warning {
+    let behind = handle.epoch_log.status().behind;
+    let mut text =
+        "this node has the data of 0.3.0 or earlier, and serves only once all members run 0.4.0 or later".to_owned();
+    if !behind.is_empty() {
+        text += &format!(": {}", Behind::describe(&behind));
+    }
+    if let Some((NodeId(lost), _)) = behind.iter().find(|(_, reason)| *reason == Behind::Silent) {
+        text += &format!(
+            ". If a member is lost for good, start a new node, and run `mks node replace {lost} --by NEW --force`"
+        );
+    }
+    Code::AwaitsUpgrade.warn(text, "mks node list")
 }
 
 /// Why this node refuses requests, or soon will.
@@ -47,6 +64,9 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
     if let Some((joined, expected)) = state.forming() {
         let text = format!("the cluster is forming: {joined} of {expected} nodes have joined");
         return Some(Code::Forming.warn(text, "mks node list"));
+    }
+    if state.awaits_upgrade() {
+        return Some(awaits_upgrade(handle));
     }
     if !lifecycle.is_running() {
         if lifecycle.has_digests.load(Ordering::Relaxed) {
