@@ -5,7 +5,7 @@ use mks::security::bearer::{NewToken, token_id};
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
-use mks_logic::cluster::{ACCESS_LEVEL, Entry, OWN_ACCOUNT_LEVEL, State};
+use mks_logic::cluster::{Entry, SERVING_LEVEL, State};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::change_access_request::Change;
@@ -51,7 +51,7 @@ impl AccessService {
     fn start_own_change(&self, caller: &Caller) -> Result<(String, Credential), Fault> {
         let state = caller.state();
         let account = account_of(caller, &state)?;
-        self.handle.check_level(&state, OWN_ACCOUNT_LEVEL, "in which users change their own accounts")?;
+        self.handle.check_upgraded()?;
         caller.permit(&state).start_own_change()?;
         Ok(account)
     }
@@ -145,7 +145,7 @@ impl Access for AccessService {
         let caller = Caller::of(&request)?;
         let state = caller.state();
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
-        self.handle.check_level(&state, ACCESS_LEVEL, "with users")?;
+        self.handle.check_level(&state, SERVING_LEVEL, "of 0.4.0 or later")?;
         let change =
             request.into_inner().change.ok_or_else(|| Fault::invalid("the request does not specify any change"))?;
         let (change, token) = self.prepare(change).await?;

@@ -34,8 +34,6 @@ const REREAD_PAUSE: Duration = Duration::from_millis(20);
 const EXCERPT_BYTES_MAX: usize = 256;
 /// A plan shows this number of a key's siblings.
 const EXCERPTS_MAX: usize = 4;
-const PARTIAL: &str = "it has only the first of the backup's siblings. Either a client wrote that value, or an earlier \
-                       undo was interrupted. In the second case, restore the key without --missing";
 
 /// The records of one call, and what to do with them.
 pub(crate) struct RestoreBatch {
@@ -82,7 +80,6 @@ pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyO
         match finished {
             Ok(restored) => {
                 outcome.set_kind(kind_of(restored));
-                outcome.reason.extend((restored == Restored::Partial).then_some(PARTIAL));
             }
             Err(fault) if lists_refusals && concerns_only_its_key(&fault) => {
                 outcome.set_kind(Kind::Refused);
@@ -118,7 +115,6 @@ const fn kind_of(restored: Restored) -> Kind {
         Restored::Absent => Kind::Absent,
         Restored::Kept => Kind::Kept,
         Restored::Overruled => Kind::Overruled,
-        Restored::Partial => Kind::Refused,
     }
 }
 

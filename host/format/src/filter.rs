@@ -61,16 +61,6 @@ impl FilterOptions {
     }
 }
 
-/// Whether a pointer in the argument of `json-select` has the token `*`.
-#[must_use]
-pub fn searches_arrays(argument: &[u8]) -> bool {
-    let parts = parts_of(argument);
-    let part = |name| parts.get(name).map_or("", |part| part.get());
-    let conditions: BTreeMap<String, &RawValue> = serde_json::from_str(part("where")).unwrap_or_default();
-    let fields: Vec<String> = serde_json::from_str(part("fields")).unwrap_or_default();
-    conditions.keys().chain(&fields).any(|pointer| has_star(pointer))
-}
-
 /// Whether the filter is `json-select`, and returns only some fields of each value.
 #[must_use]
 pub fn chooses_fields(Filter { plugin, argument }: &Filter) -> bool {
@@ -215,12 +205,6 @@ mod tests {
             assert_eq!(argument(conditions, &[]).unwrap(), format!(r#"{{"where":{{{expected}}}}}"#));
         }
         assert_eq!(argument(&[], &["/a, /b/c", "/d"]).unwrap(), r#"{"fields":["/a","/b/c","/d"]}"#);
-    }
-
-    #[test]
-    fn only_a_whole_token_of_a_pointer_searches_arrays() {
-        let arguments = [r#"{"where":{"/a/*/b":1}}"#, r#"{"fields":["/\u002a"]}"#, r#"{"where":{"/a*":"/*"}}"#, "/*"];
-        assert_eq!(arguments.map(|argument| searches_arrays(argument.as_bytes())), [true, true, false, false]);
     }
 
     #[test]

@@ -528,6 +528,7 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
         ]
         .into(),
         keyspace_next: 8,
+        level: crate::cluster::SERVING_LEVEL,
         ..State::default()
     }
 }

@@ -12,7 +12,7 @@ use super::fetch::{ComponentSource, fetch, fetch_unsized};
 use super::hex;
 use super::registry::{LocalStatus, PluginError, Plugins, Progress, built_in, referenced};
 use mks_epoch_log::EpochLog;
-use mks_logic::cluster::{Entry, Keyspace, MemberState, PAUSE_LEVEL, Plugin, REASON_BYTES_MAX, State};
+use mks_logic::cluster::{Entry, Keyspace, MemberState, Plugin, REASON_BYTES_MAX, State};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::port::ResolverHash;
 use mks_os::clock::wall_ms;
@@ -250,9 +250,7 @@ impl Reconciler {
             }
             if self.quarantined.remove(&hash) {
                 self.plugins.resume(hash);
-            } else if self.is_due(hash)
-                && !self.propose_quarantine(hash, plugin, &reason, state.level >= PAUSE_LEVEL).await
-            {
+            } else if self.is_due(hash) && !self.propose_quarantine(hash, plugin, &reason, true).await {
                 self.back_off(hash);
             }
         }

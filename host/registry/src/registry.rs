@@ -9,7 +9,7 @@ use super::hex;
 use super::laws::{self, Arrival, LawReport, LawReports};
 use super::logs::Logs;
 use super::shadows::Shadows;
-use mks_logic::cluster::{DOCUMENTS_LEVEL, Keyspace, Plugin as Announced, State};
+use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, Resolve, ResolverHash, Role};
 use mks_sandbox::check::Broken;
 use mks_sandbox::check::samples::{self, SamplesError};
@@ -85,12 +85,8 @@ pub struct PluginInfo {
     /// The size of the plugin file.
     pub bytes: u64,
     pub role: Role,
-    /// Whether the plugin is a data type that the law check compares by meaning.
-    pub has_meaning: bool,
     /// Whether the plugin is a data type whose keyspaces must be linearizable.
     pub needs_order: bool,
-    /// Whether the plugin imports parameters.
-    pub reads_parameters: bool,
     /// The result of the law check on this node.
     pub laws: LawReport,
 }
@@ -395,14 +391,14 @@ impl Plugins {
         drop(tokio::task::spawn_blocking(load).await);
     }
 
-    /// The role of a keyspace with this data type, in a cluster at `level`.
+    /// The role of a keyspace with this data type.
     #[must_use]
-    pub fn role_of_type(&self, data_type: ResolverHash, level: u32) -> Role {
-        let has_documents = || match self.sandbox.data_type(data_type) {
+    pub fn role_of_type(&self, data_type: ResolverHash) -> Role {
+        let has_documents = match self.sandbox.data_type(data_type) {
             Some(loaded) => loaded.has_documents(),
             None => self.builtins().component(data_type).is_some_and(mks_sandbox::exports_documents),
         };
-        if level >= DOCUMENTS_LEVEL && has_documents() { Role::DocumentType } else { Role::DataType }
+        if has_documents { Role::DocumentType } else { Role::DataType }
     }
 
     fn install(&self, name: &str, role: Role, bytes: &[u8]) -> Result<(), SandboxError> {
@@ -436,7 +432,6 @@ impl Plugins {
         }
         let shortages = self.sandbox.shortages();
         let plugin = self.sandbox.inspect(source, bytes)?;
-        let has_meaning = matches!(&plugin, Plugin::DataType(data_type) if data_type.has_meaning());
         let needs_order = matches!(&plugin, Plugin::DataType(data_type) if data_type.declares_order());
         let samples = match samples::embedded(bytes) {
             // An earlier release may have accepted the plugin without reading its samples.
@@ -481,9 +476,8 @@ impl Plugins {
         if let Some(warning) = &laws.warning {
             tracing::warn!(plugin = name, "{warning}");
         }
-        let reads_parameters = self.sandbox.reads_parameters(source, bytes)?;
         let bytes = bytes.len() as u64;
-        Ok(PluginInfo { hash, name, version, bytes, role, has_meaning, needs_order, reads_parameters, laws })
+        Ok(PluginInfo { hash, name, version, bytes, role, needs_order, laws })
     }
 
     /// Deletes a plugin that the cluster state does not refer to: its file, its instances in the sandbox, and its

@@ -43,7 +43,6 @@ pub use error::SandboxError;
 pub use inspector::Inspector;
 pub use loader::cache::CacheState;
 pub use loader::debug_output::show_prints;
-pub use loader::earlier_limits::beyond_earlier_limits;
 pub use loader::javascript::rounds_numbers;
 pub use loader::parameters;
 pub use options::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};

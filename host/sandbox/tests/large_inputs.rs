@@ -71,18 +71,6 @@ fn a_stop_interrupts_running_and_later_calls_and_blames_no_plugin() {
 }
 
 #[test]
-fn large_tables_and_memories_are_beyond_the_limits_of_earlier_releases() {
-    for (items, excess) in [
-        ("(table 10000 20000 funcref) (memory 256)", None),
-        ("(table 1 funcref) (table 10001 funcref)", Some("more than 10,000 entries in a table")),
-        ("(memory 257)", Some("more than 16 MiB of initial memory")),
-    ] {
-        let component = wat::parse_str(format!("(component (core module) (core module {items}))")).expect("valid");
-        assert_eq!(mks_sandbox::beyond_earlier_limits(&component), excess);
-    }
-}
-
-#[test]
 fn only_failures_on_small_inputs_suspend_a_plugin() {
     for body in [HOG, "(call $deeper (i32.const 0))", "(unreachable)"] {
         let (_home, sandbox) = sandbox();

@@ -8,7 +8,7 @@ use super::PROGRESS_INTERVAL;
 use crate::adapters::{self, Chosen};
 use anyhow::Context as _;
 use mks::observe::metrics::{Metrics, Sample, SampleKind};
-use mks_logic::cluster::{ENGINE_FORMAT_LEVEL, State};
+use mks_logic::cluster::{SERVING_LEVEL, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::Store;
 use mks_logic::replica::bound;
@@ -127,7 +127,7 @@ fn rebuild(
 
 /// Lets the engine change to its latest format, as soon as no node can go back to an earlier release.
 pub(super) async fn upgrade_format(store: Arc<dyn Store>, mut states: watch::Receiver<Arc<State>>) {
-    if states.wait_for(|state| state.level >= ENGINE_FORMAT_LEVEL).await.is_err() {
+    if states.wait_for(|state| state.level >= SERVING_LEVEL).await.is_err() {
         return;
     }
     if let Ok(Err(error)) = spawn_blocking(move || store.upgrade_format()).await {

@@ -16,7 +16,6 @@ use crate::plan::{Plan, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};
-use mks_logic::cluster::PUT_RECEIPTS_LEVEL;
 use mks_logic::model::context::{Context, Span};
 use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::port::Durability;
@@ -53,8 +52,6 @@ pub struct PendingRequest {
     pub coordinates: bool,
     /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
-    /// Whether all nodes wrote receipts for causal puts when the client first sent the request.
-    pub is_upgraded: bool,
 }
 
 impl PendingRequest {
@@ -179,7 +176,7 @@ impl Clients {
             ..Request::new(operation)
         };
         let request = Request { reach: self.reach(&sim.plan, node, request.sloppy), ..request };
-        let request = self.page_of(request, node, sim);
+        let request = self.page_of(request, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);
         let ticket = self.register(Some(client), node, (request.clone(), observed), sim);
         Some((node, ticket, request))
@@ -200,8 +197,8 @@ impl Clients {
     }
 
     /// Randomly replaces a get with a range read or scan near its key. Returns other requests unchanged.
-    fn page_of(&mut self, request: Request, node: NodeId, sim: &SimState) -> Request {
-        let lists = sim.plan.lists && sim.machine(node).level > 0 && request.operation.reads();
+    fn page_of(&mut self, request: Request, sim: &SimState) -> Request {
+        let lists = sim.plan.lists && request.operation.reads();
         let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::generate(&mut self.pages, key));
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
@@ -246,19 +243,8 @@ impl Clients {
         let boot_id = machine.boot_id;
         let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
         let coordinates = retries::coordinates(&request, machine);
-        let (epoch, is_upgraded) = (sim.log.state.epoch, sim.is_everywhere(PUT_RECEIPTS_LEVEL));
-        self.put(PendingRequest {
-            client,
-            request,
-            node,
-            boot_id,
-            sent_us,
-            sent_mono_us,
-            events,
-            coordinates,
-            epoch,
-            is_upgraded,
-        })
+        let epoch = sim.log.state.epoch;
+        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
     /// Returns the values and the causal context that the simulator's own requests last saw for the key with index

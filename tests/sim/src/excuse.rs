@@ -17,13 +17,12 @@ pub enum Excuse {
     OtherRegion,
     LostRegion,
     DeadMember,
-    OlderRelease,
     WatchedLoss,
     MergedExpiry,
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 15] = [
+const EXCUSES: [(Excuse, &str, &str); 14] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may miss a sloppy write until hinted handoff has delivered it"),
     (Excuse::Unsynced, "unsynced", "may be lost if a machine that counted towards W loses power"),
@@ -36,7 +35,6 @@ const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::OtherRegion, "other region", "only after the write has been replicated to the read's region"),
     (Excuse::LostRegion, "lost region", "had not yet reached another region are lost too"),
     (Excuse::DeadMember, "dead member", "A node that you declare dead may still acknowledge writes"),
-    (Excuse::OlderRelease, "older release", "the guarantees of the older release hold"),
     (Excuse::WatchedLoss, "lost after a watch", "may deliver an unacknowledged write that no replica keeps"),
     (Excuse::MergedExpiry, "expiry of merged siblings", "the earliest expiry time of those siblings"),
 ];

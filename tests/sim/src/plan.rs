@@ -21,10 +21,9 @@ pub use regions::RegionsPlan;
 
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
-use crate::rng::Rng;
 use crate::workloads::Workload;
 use mks_logic::cluster::gossip::GossipSettings;
-use mks_logic::cluster::{ANSWERS_LEVEL, ATTEMPTS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, REGIONS_LEVEL, TOUCH_LEVEL};
+use mks_logic::cluster::{LEVEL, SERVING_LEVEL};
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 
@@ -36,8 +35,6 @@ pub const DEADLINE_MS: u64 = 1_000;
 pub const START_MS: u64 = 1_800_000_000_000;
 /// The simulation uses only 16 partitions, so that even a few keys share partitions.
 pub const PARTITION_BITS: u8 = 4;
-/// The feature levels of the earlier releases.
-const RELEASED_LEVELS: [u32; 5] = [0, 2, 6, 7, 8];
 
 /// Limits that shrink a failing simulation run: fewer nodes, requests or faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -157,18 +154,7 @@ impl Plan {
 
     /// The feature level of the release with which the machines start.
     pub(crate) fn first_level(&self) -> u32 {
-        let needed = match self.paxos {
-            _ if !self.faults.has(Fault::Releases) => return LEVEL,
-            _ if self.regions.is_some() => REGIONS_LEVEL,
-            Some(paxos) if paxos.typed && self.touches => return LEVEL,
-            Some(paxos) if paxos.typed || self.touches => ANSWERS_LEVEL.max(TOUCH_LEVEL),
-            // Earlier releases apply a delayed first attempt again once the key has forgotten its retry.
-            Some(_) if self.limits.trail_writes_max < Limits::default().trail_writes_max => ATTEMPTS_LEVEL,
-            Some(_) => LINEARIZABLE_LEVEL,
-            None => 0,
-        };
-        let fit: Vec<u32> = RELEASED_LEVELS.into_iter().filter(|level| *level >= needed).collect();
-        Rng::new(self.seed, part::RELEASES + (1 << 32)).pick(&fit)
+        if self.faults.has(Fault::Releases) { SERVING_LEVEL } else { LEVEL }
     }
 
     /// Whether the N of the keyspaces follows the size of the cluster.

@@ -138,20 +138,15 @@ impl SimState {
         self.purged.get(&key).is_some_and(|purged| written <= *purged)
     }
 
-    /// Whether every machine knows that the cluster has reached the feature level `level`.
-    pub(crate) fn is_everywhere(&self, level: u32) -> bool {
-        self.present().all(|machine| machine.state.level >= level)
-    }
-
     /// The machines that are in service, including crashed machines that will restart.
     pub fn present(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| !machine.gone)
     }
 
-    /// Picks a running node that has the current release.
-    pub(crate) fn any_upgraded(&self, rng: &mut Rng) -> Option<NodeId> {
-        let upgraded = self.present().filter(|machine| machine.node.is_some() && machine.level > 0);
-        let nodes: Vec<NodeId> = upgraded.map(|machine| machine.id).collect();
+    /// Picks a running node.
+    pub(crate) fn any_running(&self, rng: &mut Rng) -> Option<NodeId> {
+        let running = self.present().filter(|machine| machine.node.is_some());
+        let nodes: Vec<NodeId> = running.map(|machine| machine.id).collect();
         (!nodes.is_empty()).then(|| rng.pick(&nodes))
     }
 

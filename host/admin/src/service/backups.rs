@@ -16,7 +16,7 @@ use mks_logic::backup::Undo;
 use mks_logic::cluster::access::{AccessChange, Right};
 use mks_logic::cluster::{
     ACCESS_HISTORY_LEVEL, Applied, BackupChange, BeginRestore, Completed, CopiesRule, Entry, KEYSPACES_MAX,
-    KeptPeriods, Refusal, RestoreMode, ScheduleOptions, State, Timing, UNDO_LEVEL,
+    KeptPeriods, Refusal, RestoreMode, ScheduleOptions, State, Timing,
 };
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::time::Hlc;
@@ -185,11 +185,6 @@ impl AdminService {
         let (keyspace, _) = state.keyspace(&name).ok_or_else(|| Refusal::KeyspaceUnknown(name.clone()))?;
         if let Some(closed) = OpError::if_restoring(&state, keyspace) {
             return Err(closed.into());
-        } else if state.level < UNDO_LEVEL {
-            return Err(Fault::invalid(
-                "some members run an earlier release, which restores only whole keyspaces. Nothing was done; upgrade \
-                 all members",
-            ));
         }
         let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
         let reach = Checker::new(&self.handle.limits, &state, &self.handle.tokens, None).reach(&region)?;

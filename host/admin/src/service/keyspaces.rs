@@ -60,7 +60,7 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         quarantined: false,
         role,
     };
-    let keyspace = check_lifetime(with_deletes(handle, keyspace, None, deletes)?)?;
+    let keyspace = check_lifetime(with_deletes(keyspace, None, deletes)?)?;
     state.check_kind(&keyspace)?;
     Ok(keyspace)
 }
@@ -159,7 +159,6 @@ pub(super) fn changed_keyspace(
         (None, Some(name)) => find_plugin(handle, name, Purpose::Resolver)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
-    // Refuse a change of the mode before it is proposed. Members of earlier releases could not decode the entry.
     if changes.linearizable.is_some_and(|linearizable| linearizable != current.is_linearizable()) {
         return Err(Fault::invalid(format!(
             "keyspace {:?} is {}, and that can't change. Create a new keyspace, and copy the data",
@@ -187,7 +186,7 @@ pub(super) fn changed_keyspace(
         quarantined: false,
         role,
     };
-    check_lifetime(with_deletes(handle, keyspace, Some(current), deletes)?)
+    check_lifetime(with_deletes(keyspace, Some(current), deletes)?)
 }
 
 /// What a keyspace uses a plugin for.
@@ -233,8 +232,7 @@ pub(super) fn validator_of(state: &State, id: KeyspaceId) -> Option<Validator> {
 /// Finds a data type by name, with the role that it gives a keyspace.
 fn find_data_type(handle: &Handle, name: &str) -> Result<(String, ResolverHash, Role), Fault> {
     let (name, hash, _) = find_plugin(handle, name, Purpose::DataType)?;
-    let level = handle.epoch_log.watch().borrow().level;
-    Ok((name, hash, handle.plugins.role_of_type(hash, level)))
+    Ok((name, hash, handle.plugins.role_of_type(hash)))
 }
 
 /// Finds a built-in or installed plugin by name.

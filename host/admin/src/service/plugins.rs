@@ -11,9 +11,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::json::fit_parameters;
-use mks_logic::cluster::{
-    Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, ORDER_LEVEL, PARAMETERS_LEVEL, Plugin, State,
-};
+use mks_logic::cluster::{Entry, ORDER_LEVEL, Plugin, State};
 use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
@@ -21,7 +19,6 @@ use mks_proto::v1::{
     ListPluginsResponse, PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
 use mks_registry::{Arrival, LawReport, LocalStatus, Plugins, Upload, hex};
-use mks_sandbox::beyond_earlier_limits;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
@@ -74,11 +71,6 @@ impl AdminService {
     /// Refuses a component that is too large for the cluster, before the node spends a minute on compiling it.
     fn check_size(&self, component: &[u8]) -> Result<(), Fault> {
         let state = self.latest();
-        if state.level < LARGE_PLUGINS_LEVEL
-            && let Some(excess) = beyond_earlier_limits(component)
-        {
-            self.handle.check_level(&state, LARGE_PLUGINS_LEVEL, &format!("that takes plugins with {excess}"))?;
-        }
         // An installed plugin of the same size may be this one, which needs no more space. The epoch log decides that.
         let bytes = component.len() as u64;
         if state.plugins.values().all(|plugin| plugin.bytes != bytes) {
@@ -90,17 +82,8 @@ impl AdminService {
     /// Adds a checked upload to the epoch log.
     async fn announce(&self, upload: &mut Upload, sign: impl SignEntry) -> Result<Installed, Fault> {
         let about = upload.info.clone();
-        if about.has_meaning {
-            self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;
-        }
         if about.needs_order {
             self.handle.check_level(&self.latest(), ORDER_LEVEL, "that knows data types which need an order")?;
-        }
-        if about.reads_parameters {
-            self.handle.check_level(&self.latest(), PARAMETERS_LEVEL, "that takes plugins with parameters")?;
-        }
-        if about.role == Role::Inspector {
-            self.handle.check_level(&self.latest(), INSPECTOR_LEVEL, "that has validators and filters")?;
         }
         let entry = Entry::InstallPlugin {
             plugin: about.hash,

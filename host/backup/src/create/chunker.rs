@@ -96,7 +96,6 @@ pub(crate) struct Chunker {
     codec: Arc<Codec>,
     sizes: ObjectSizes,
     mode: ChunkMode,
-    has_sections: bool,
     /// The records of the next object, and their size.
     items: Vec<CheckedRecord>,
     bytes: usize,
@@ -125,13 +124,11 @@ impl Chunker {
         partition: u16,
         buckets: Range<u16>,
         mode: ChunkMode,
-        has_sections: bool,
     ) -> Self {
         Self {
             codec,
             sizes,
             mode,
-            has_sections,
             items: Vec::new(),
             bytes: 0,
             open: StoredRun::new(partition, buckets),
@@ -204,7 +201,7 @@ impl Chunker {
         let (object, file) = encode_records(&self.codec, content, &items);
         self.open.objects.push(object);
         self.ready.push((object, file));
-        if let (ChunkMode::Within(bucket), Some(last), true) = (self.mode, items.last(), self.has_sections) {
+        if let (ChunkMode::Within(bucket), Some(last)) = (self.mode, items.last()) {
             let section = self.take_run(self.open.buckets.start);
             let section_end = Some([&last.key[..], &[0]].concat());
             self.runs.push(StoredRun { buckets: bucket..bucket + 1, section_end, ..section });

@@ -80,7 +80,6 @@ struct SliceInProgress {
     what: String,
     partition: u16,
     sizes: ObjectSizes,
-    has_sections: bool,
     /// The storage keys to which reads are limited, while one section is read.
     section: Option<Range<Bytes>>,
     slice: KeyspaceSlice,
@@ -166,7 +165,6 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
     /// records were read. Returns `None` if the keyspace was dropped.
     pub(crate) async fn copy_slice(
         &self,
-        catalog: &Catalog,
         name: &str,
         partition: u16,
         known: KeyspaceSlice,
@@ -174,10 +172,8 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
         let what = format!("partition {partition} of keyspace \"{name}\"");
         let asked = Pack::digests(self.attempt, KeyspaceId(known.keyspace), PartitionId(partition));
         let Some(answer) = self.pack(&what, &asked).await? else { return Ok(None) };
-        let indexed_min = if catalog.allows_format_2() { self.sizes.indexed_min } else { usize::MAX };
         let slice = KeyspaceSlice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
-        let (sizes, has_sections) = (ObjectSizes { indexed_min, ..self.sizes }, catalog.allows_format_3());
-        let mut reading = SliceInProgress { what, partition, sizes, has_sections, section: None, slice };
+        let mut reading = SliceInProgress { what, partition, sizes: self.sizes, section: None, slice };
         // The sections of a bucket are planned together, because an owner has one digest for all.
         let groups: Vec<&[StoredRun]> = known.runs.chunk_by(|a, b| a.buckets == b.buckets).collect();
         let described = |group: &&[StoredRun]| Run {
@@ -253,8 +249,7 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
     /// Stores all records of `buckets` as new runs.
     async fn store(&self, reading: &mut SliceInProgress, buckets: Range<u16>, mode: ChunkMode) -> Result<Option<()>> {
         let codec = self.files.codec.clone();
-        let has_sections = reading.has_sections || reading.section.is_some();
-        let chunker = Chunker::new(codec, reading.sizes, reading.partition, buckets.clone(), mode, has_sections);
+        let chunker = Chunker::new(codec, reading.sizes, reading.partition, buckets.clone(), mode);
         let Some(mut chunker) = self.read(reading, buckets, chunker).await? else { return Ok(None) };
         let mut chunker = blocking(move || {
             chunker.finish();

@@ -233,10 +233,6 @@ impl ManifestDraft {
         (0..self.partitions()).filter(|partition| !self.finished.contains(&(*partition as u16))).count() as u32
     }
 
-    pub(crate) const fn allows_format_3(&self) -> bool {
-        self.catalog.allows_format_3()
-    }
-
     fn pending_plugins<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> Vec<PluginInfo> {
         let is_done = |hash| self.stored_plugins.get(hash).is_some_and(|stored| copier.has_object(&stored.object));
         self.catalog.plugins.iter().filter(|plugin| !is_done(&plugin.hash)).cloned().collect()
@@ -326,13 +322,13 @@ impl ManifestDraft {
                 slices.push(known);
                 continue;
             }
-            match copier.copy_slice(&self.catalog, name, partition, known).await {
+            match copier.copy_slice(name, partition, known).await {
                 Ok(None) => {}
                 Ok(Some((slice, read))) => {
                     has_read |= read;
                     slices.push(slice);
                 }
-                Err(error) if error.kind() == ErrorKind::Source && self.catalog.allows_format_2() => {
+                Err(error) if error.kind() == ErrorKind::Source => {
                     let first = failures[id].get_or_init(|| error);
                     if self.catalog.keyspaces.iter().all(has_failed) {
                         return Err(first.clone());
@@ -386,7 +382,7 @@ impl ManifestDraft {
             keyspaces,
             plugins: self.catalog.plugins.iter().filter_map(plugin).collect(),
             users: self.catalog.users.clone().filter(|_| is_encrypted),
-            lacking: if self.catalog.allows_format_2() { self.lacking.clone() } else { Vec::new() },
+            lacking: self.lacking.clone(),
             validators: self.validators().collect(),
             pages: None,
         };

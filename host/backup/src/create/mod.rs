@@ -156,7 +156,7 @@ impl Repository {
             draft.store_partitions(copier, started).await?;
             let mut manifest = draft.manifest(started, self.key_id().is_some());
             manifest.check(&started.name)?;
-            if draft.allows_format_3() && manifest.needs_pages(copier.sizes.named_max) {
+            if manifest.needs_pages(copier.sizes.named_max) {
                 manifest.pages = Some(copier.store_pages(&manifest).await?);
             }
             let ids = Vec::from_iter(manifest.objects().map(|object| object.id));

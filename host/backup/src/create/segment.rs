@@ -64,12 +64,6 @@ impl Repository {
                 "Name the backup and include all regions, or do not use segments",
             ));
         }
-        if !catalog.allows_format_3() {
-            return Err(Error::invalid(
-                "some nodes are too old for segments",
-                "Finish the upgrade, or use no segments",
-            ));
-        }
         let mut draft = ManifestDraft::new(catalog.clone(), options)?;
         draft.segment = Some(segment);
         self.claim_repository(catalog.cluster).await?;

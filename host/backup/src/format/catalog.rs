@@ -5,9 +5,7 @@
 
 use super::layout::is_name;
 use crate::error::{Error, ErrorKind, Result, shown};
-use mks_logic::cluster::{
-    BACKUP_FORMAT_2_LEVEL, BACKUP_FORMAT_3_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, PLUGINS_MAX, State,
-};
+use mks_logic::cluster::{KEYSPACES_MAX, Keyspace, KeyspaceMode, PLUGINS_MAX, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use serde::{Deserialize, Serialize};
@@ -149,7 +147,7 @@ pub struct Catalog {
     pub hints: u64,
     /// The users, in a form that only the cluster reads. Only an encrypted backup stores them.
     pub users: Option<Vec<u8>>,
-    /// The cluster's feature level. Zero in the catalog of a release that does not send it.
+    /// The cluster's feature level, from which the `mks` of 0.4.0 learns which formats it may write.
     #[serde(default)]
     pub level: u32,
     #[serde(default)]
@@ -180,15 +178,6 @@ impl Catalog {
             validators: state.validators.iter().map(|(id, validator)| (id.0, validator.0)).collect(),
             regions: BTreeMap::new(),
         }
-    }
-
-    /// Whether all nodes can read format 2. Until then, a backup has no patches and lacks no unreadable keyspace.
-    pub(crate) const fn allows_format_2(&self) -> bool {
-        self.level >= BACKUP_FORMAT_2_LEVEL
-    }
-
-    pub(crate) const fn allows_format_3(&self) -> bool {
-        self.level >= BACKUP_FORMAT_3_LEVEL
     }
 
     /// Encodes the catalog as JSON.

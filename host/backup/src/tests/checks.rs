@@ -7,7 +7,7 @@ use crate::Checked;
 #[tokio::test]
 async fn ten_checks_of_a_tenth_find_damage_in_any_object_and_the_next_backup_repairs_it() {
     for which in [0, 7, 13] {
-        let (repository, cluster) = (in_memory(), Cluster::new(1, 300).with_format_2());
+        let (repository, cluster) = (in_memory(), Cluster::new(1, 300));
         let object = *cluster.back_up(&repository, "a").await.unwrap().manifest.objects().nth(which).unwrap();
         repository.files.put(&object.id.path(), vec![0; object.stored_bytes as usize].into()).await.unwrap();
         let mut checked = Checked { cursor: u64::MAX / 3, damage: None };

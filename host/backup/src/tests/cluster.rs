@@ -6,7 +6,6 @@ use crate::{BackupSource, Catalog, CreateOptions, Created, Definition, Manifest,
 use crate::{StoredDurability, StoredKind, StoredRole};
 use bytes::Bytes;
 use mks_logic::backup::record_digest;
-use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, BACKUP_FORMAT_3_LEVEL};
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, Place};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
@@ -107,18 +106,6 @@ impl Cluster {
         state.write(CARTS, ("bob", ""), None, 0);
         state.write(CARTS, ("carol", ""), Some(b"expired"), 1);
         drop(state);
-        self
-    }
-
-    /// Raises the feature level, so that backups have patches and may lack keyspaces.
-    pub(super) fn with_format_2(self) -> Self {
-        self.state().catalog.level = BACKUP_FORMAT_2_LEVEL;
-        self
-    }
-
-    /// Raises the feature level, so that backups may have sections, pages and segments.
-    pub(super) fn with_format_3(self) -> Self {
-        self.state().catalog.level = BACKUP_FORMAT_3_LEVEL;
         self
     }
 

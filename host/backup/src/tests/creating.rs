@@ -3,8 +3,9 @@
 use super::cluster::scheduled;
 use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, ORDERS, SMALL, definition, named, noise, records_of};
 use super::stores::{assert_is_tidy, failure, files_in, in_folder, in_memory, scratch};
+use crate::create::chunker::ObjectSizes;
 use crate::format::layout::name_at;
-use crate::{Catalog, CreateOptions, Definition, ErrorKind, LATEST, Progress, SourceError};
+use crate::{Catalog, CreateOptions, Created, Definition, ErrorKind, LATEST, Progress, Repository, SourceError};
 use bytes::Bytes;
 use mks_logic::cluster::State;
 use mks_logic::model::id::{Key, KeyspaceId};
@@ -57,14 +58,19 @@ async fn an_unchanged_cluster_is_backed_up_without_reading_or_sending() {
     assert_eq!((state.plugins_read, state.attempts.len()), (1, 2), "each call has its own attempt id");
 }
 
+/// Backs up as if all objects were too small for an index. Such an object is replaced, and never patched.
+async fn back_up_without_patches(cluster: &Cluster, repository: &Repository, name: &str) -> Created {
+    repository.create_with(cluster, &named(name), ObjectSizes { indexed_min: usize::MAX, ..SMALL }).await.unwrap()
+}
+
 #[tokio::test]
 async fn one_changed_key_sends_one_object() {
     let (repository, cluster, mut rng) = (in_memory(), Cluster::new(1, 300), ChaCha8Rng::seed_from_u64(1));
-    assert!(cluster.back_up(&repository, "first").await.unwrap().progress.objects_sent > 8);
+    assert!(back_up_without_patches(&cluster, &repository, "first").await.progress.objects_sent > 8);
     for round in 0..40 {
         let (key, value) = (format!("key-{}", rng.random_range(0..600)), noise("new", rng.random_range(0..300)));
         cluster.state().write(ORDERS, (&key, ""), rng.random_bool(0.8).then_some(&value), 0);
-        let progress = cluster.back_up(&repository, &format!("b{round}")).await.unwrap().progress;
+        let progress = back_up_without_patches(&cluster, &repository, &format!("b{round}")).await.progress;
         assert!(progress.objects_sent == 1 && progress.records_read < 50, "{round}: {progress:?}");
     }
     cluster.assert_is_in(&repository, LATEST).await;
@@ -76,7 +82,7 @@ async fn a_run_stays_whole_until_it_outgrows_the_limit() {
     let mut objects = Vec::new();
     for keys in [10, 150, 400] {
         (0..keys).for_each(|number| cluster.put(&format!("key-{number}"), &[0; 100]));
-        let manifest = cluster.back_up(&repository, &format!("b{keys}")).await.unwrap().manifest;
+        let manifest = back_up_without_patches(&cluster, &repository, &format!("b{keys}")).await.manifest;
         assert!(manifest.objects().all(|object| object.bytes as usize <= SMALL.max));
         objects.push(manifest.totals().objects);
     }
@@ -84,26 +90,10 @@ async fn a_run_stays_whole_until_it_outgrows_the_limit() {
 }
 
 #[tokio::test]
-async fn a_change_in_a_huge_bucket_sends_few_of_its_objects() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 50));
-    let put = |sort: usize, fill| cluster.state().write(ORDERS, ("log", &format!("{sort:05}")), Some(&[fill; 100]), 0);
-    (0..1_000).for_each(|number| put(2 * number, 0));
-    let manifest = cluster.back_up(&repository, "first").await.unwrap().manifest;
-    assert!(manifest.pieces_of_key(&manifest.keyspaces[0], b"log").len() > 20);
-    for (sort, sent_max) in [(2, 1), (1_000, 1), (1, 2), (777, 2), (5_000, 1)] {
-        put(sort, 1);
-        let sent = cluster.back_up(&repository, &format!("b{sort}")).await.unwrap().progress.objects_sent;
-        assert!((1..=sent_max).contains(&sent), "{sort}: {sent}");
-    }
-    cluster.assert_is_in(&repository, LATEST).await;
-}
-
-#[tokio::test]
 async fn random_histories_are_backed_up_exactly_and_each_key_is_found_in_its_pieces() {
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (repository, cluster) = (in_memory(), Cluster::new(rng.random_range(1..=3), 0));
-        let cluster = if seed % 2 == 0 { cluster } else { cluster.with_format_2() };
         for round in 0..4 {
             for _ in 0..rng.random_range(0..150) {
                 let key = if rng.random_bool(0.4) { rng.random_range(0..2) } else { rng.random_range(0..200) };
@@ -197,8 +187,6 @@ async fn a_keyspace_that_is_restored_or_dropped_is_left_out_unless_it_was_named(
 async fn a_keyspace_that_cannot_be_read_does_not_stop_the_others_and_the_manifest_names_it() {
     let (repository, cluster) = (in_memory(), Cluster::new(2, 20).with_carts());
     cluster.fail_keyspace(Some(CARTS));
-    failure(cluster.back_up(&repository, "a").await, ErrorKind::Source);
-    let cluster = cluster.with_format_2();
     cluster.back_up(&repository, "a").await.unwrap();
     let manifest = repository.manifest("a").await.unwrap();
     assert_eq!(records_of(&repository, &manifest).await.unwrap().len(), 20);
@@ -210,7 +198,7 @@ async fn a_keyspace_that_cannot_be_read_does_not_stop_the_others_and_the_manifes
 
 #[tokio::test]
 async fn only_a_schedule_goes_on_without_a_chosen_keyspace_that_does_not_exist() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 5).with_carts().with_format_2());
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 5).with_carts());
     let without_carts = CreateOptions { except: vec!["carts".into()], ..named("a") };
     let manifest = cluster.back_up_with(&repository, &without_carts).await.unwrap().manifest;
     assert_eq!((manifest.summary().keyspaces, manifest.lacking), (vec![definition(ORDERS, "orders")], Vec::new()));

@@ -86,7 +86,7 @@ async fn a_delete_beside_a_create_harms_neither_in_any_order() {
 
 #[tokio::test]
 async fn a_delete_beside_a_create_never_takes_the_object_from_under_a_patch() {
-    let (memory, cluster) = (Arc::<Memory>::default(), Cluster::new(1, 30).with_format_2());
+    let (memory, cluster) = (Arc::<Memory>::default(), Cluster::new(1, 30));
     cluster.back_up(&memory.repository(None), "old").await.unwrap();
     cluster.put("key-0", b"changed");
     let mut patched = 0;

@@ -45,7 +45,7 @@ async fn the_repositories_of_format_1_are_read_and_continued() {
 
 /// The cluster of the first backup in format 2.
 fn large_cluster() -> Cluster {
-    let cluster = Cluster::new(1, 24).with_carts().with_format_2();
+    let cluster = Cluster::new(1, 24).with_carts();
     cluster.fail_keyspace(Some(CARTS));
     cluster
 }
@@ -78,7 +78,7 @@ async fn the_repositories_of_format_2_are_read_and_continued() {
 
 /// A cluster whose keyspace `carts` has a validator.
 fn validated_cluster() -> Cluster {
-    let cluster = Cluster::new(1, 1).with_carts().with_format_2();
+    let cluster = Cluster::new(1, 1).with_carts();
     let mut state = cluster.state();
     let plugin = &mut state.catalog.plugins[0];
     (plugin.version, plugin.role) = ("1.0.0+3fa9c1d2".into(), StoredRole::Inspector);
@@ -102,7 +102,7 @@ async fn a_repository_with_a_validator_is_read() {
 
 #[tokio::test]
 async fn a_repository_of_format_1_goes_on_in_format_2() {
-    let (folder, cluster) = (copy_folder(&fixture(1, "plain")), cluster().with_format_2());
+    let (folder, cluster) = (copy_folder(&fixture(1, "plain")), cluster());
     let repository = in_folder(folder.path(), None).await;
     (0..200).for_each(|number| cluster.put(&format!("more-{number}"), &[1; 100]));
     cluster.back_up(&repository, "second").await.unwrap();
@@ -114,7 +114,7 @@ async fn a_repository_of_format_1_goes_on_in_format_2() {
 
 /// The cluster of the backups in format 3. The second one has a patch in a section.
 fn wide_cluster(is_changed: bool) -> Cluster {
-    let cluster = Cluster::new(1, 4).with_format_3();
+    let cluster = Cluster::new(1, 4);
     (0..120).for_each(|sort| cluster.log(sort, Some(&[0; 100])));
     if is_changed {
         cluster.log(7, Some(b"changed"));

@@ -19,7 +19,7 @@ async fn segment(repository: &Repository, cluster: &Cluster, segment: &str) -> R
 
 #[tokio::test]
 async fn a_backup_of_a_huge_bucket_stores_little_more_than_its_changes() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 0).with_format_3());
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 0));
     let sizes = ObjectSizes { target: 128 << 10, max: 512 << 10, ..SMALL };
     (0..4_000).for_each(|sort| cluster.log(sort, Some(&noise(&sort.to_string(), 500))));
     let whole = repository.create_with(&cluster, &named("first"), sizes).await.unwrap().progress.bytes_sent;
@@ -34,7 +34,7 @@ async fn a_backup_of_a_huge_bucket_stores_little_more_than_its_changes() {
 
 #[tokio::test]
 async fn sections_follow_a_bucket_that_grows_changes_and_shrinks() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 30).with_format_2());
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 30));
     for round in 0..40 {
         let draw = |what: &str, below| draw(&format!("{what}{round}"), below);
         let first = if round == 0 { 0 } else { draw("first", 1_200) };
@@ -50,9 +50,7 @@ async fn sections_follow_a_bucket_that_grows_changes_and_shrinks() {
         let manifest = cluster.back_up(&repository, &name).await.unwrap().manifest;
         cluster.assert_is_in(&repository, &name).await;
         assert_eq!(manifest.totals().records, cluster.state().records.len() as u64);
-        if round == 0 {
-            cluster.state().catalog.level = mks_logic::cluster::LEVEL;
-        } else {
+        if round > 0 {
             repository.delete(&format!("b{}", round - 1)).await.unwrap();
         }
         assert_is_tidy(&repository).await;
@@ -63,7 +61,7 @@ async fn sections_follow_a_bucket_that_grows_changes_and_shrinks() {
 
 #[tokio::test]
 async fn a_damaged_page_costs_only_its_backup() {
-    let (repository, cluster) = (in_memory(), Cluster::new(5, 300).with_format_3());
+    let (repository, cluster) = (in_memory(), Cluster::new(5, 300));
     let first = repository.create_with(&cluster, &named("first"), PAGED).await.unwrap().manifest;
     let second = repository.create_with(&cluster, &named("second"), PAGED).await.unwrap().manifest;
     assert!(first.page_objects().len() > 2 && repository.manifest("first").await.unwrap() == first);
@@ -81,7 +79,7 @@ async fn a_damaged_page_costs_only_its_backup() {
 
 #[tokio::test]
 async fn segments_read_each_record_once_and_the_last_one_finishes_the_backup() {
-    let (repository, cluster) = (in_memory(), Cluster::new(4, 300).with_carts().with_format_3());
+    let (repository, cluster) = (in_memory(), Cluster::new(4, 300).with_carts());
     let stored = segment(&repository, &cluster, "3/3").await.unwrap();
     assert!(matches!(stored, Segmented::Stored { partitions_left: 11, .. }), "{stored:?}");
     cluster.fail_from(Some(7));
@@ -101,7 +99,7 @@ async fn segments_read_each_record_once_and_the_last_one_finishes_the_backup() {
 #[tokio::test]
 async fn segments_that_run_at_once_make_one_backup() {
     for count in [1, 3, 8] {
-        let (repository, cluster) = (in_memory(), Cluster::new(3, 100).with_format_3());
+        let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
         let names = Vec::from_iter((1..=count).map(|number| format!("{number}/{count}")));
         let ends = futures_util::future::join_all(names.iter().map(|name| segment(&repository, &cluster, name))).await;
         assert!(ends.into_iter().map(Result::unwrap).filter(|end| matches!(end, Segmented::Created(_))).count() >= 1);
@@ -111,7 +109,7 @@ async fn segments_that_run_at_once_make_one_backup() {
 
 #[tokio::test]
 async fn a_segment_trusts_no_checkpoint_of_a_call_without_segments() {
-    let (repository, cluster) = (in_memory(), Cluster::new(3, 100).with_format_3());
+    let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
     cluster.fail_from(Some(7));
     cluster.back_up(&repository, "all").await.unwrap_err();
     cluster.fail_from(None);

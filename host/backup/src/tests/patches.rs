@@ -19,7 +19,7 @@ fn patched_run(manifest: &Manifest) -> &StoredRun {
 
 /// A repository whose backup `b` has one patch.
 async fn with_one_patch() -> (Repository, Cluster, Manifest) {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 100).with_format_2());
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 100));
     cluster.back_up(&repository, "a").await.unwrap();
     cluster.put("key-0", b"changed");
     let manifest = cluster.back_up(&repository, "b").await.unwrap().manifest;
@@ -29,7 +29,7 @@ async fn with_one_patch() -> (Repository, Cluster, Manifest) {
 #[tokio::test]
 async fn a_backup_sends_little_more_than_the_changed_records_and_a_restore_reads_little_more_than_all() {
     const KEYS: usize = 3_000;
-    let (repository, cluster) = (in_memory(), Cluster::new(2, 0).with_format_2());
+    let (repository, cluster) = (in_memory(), Cluster::new(2, 0));
     let put = |key: usize, round: u32| cluster.put(&key.to_string(), &noise(&format!("{key} {round}"), 1 << 10));
     (0..KEYS).for_each(|key| put(key, 0));
     let full = repository.create(&cluster, &named("full")).await.unwrap().manifest;
@@ -48,7 +48,7 @@ async fn a_backup_sends_little_more_than_the_changed_records_and_a_restore_reads
 async fn each_backup_of_a_long_history_stays_exact_when_earlier_ones_are_deleted() {
     for seed in 0..4 {
         let (mut rng, repository) = (ChaCha8Rng::seed_from_u64(seed), in_memory());
-        let (cluster, mut patches_max) = (Cluster::new(1, 150).with_format_2(), 0);
+        let (cluster, mut patches_max) = (Cluster::new(1, 150), 0);
         for round in 0..25 {
             for _ in 0..rng.random_range(0..6) {
                 let (key, sort) = (format!("key-{}", rng.random_range(0..170)), rng.random_range(0..2).to_string());
@@ -82,7 +82,7 @@ async fn a_record_that_is_purged_and_comes_back_is_in_the_backup_again() {
 
 #[tokio::test]
 async fn a_run_is_stored_again_when_it_has_too_many_patches() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 0).with_format_2());
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 0));
     (0..200).for_each(|key| cluster.put(&key.to_string(), &[0; 1 << 10]));
     let mut patches = Vec::new();
     for round in 0..PATCHES_MAX + 2 {
@@ -91,16 +91,6 @@ async fn a_run_is_stored_again_when_it_has_too_many_patches() {
         patches.push(manifest.keyspaces[0].pieces().map(|piece| piece.patches.len()).sum::<usize>());
     }
     assert_eq!(patches[PATCHES_MAX - 1..], [PATCHES_MAX - 1, PATCHES_MAX, 0]);
-}
-
-#[tokio::test]
-async fn a_cluster_with_older_nodes_gets_no_patches() {
-    let (repository, cluster) = (in_memory(), Cluster::new(1, 100));
-    cluster.back_up(&repository, "a").await.unwrap();
-    cluster.put("key-0", b"changed");
-    cluster.back_up(&repository, "b").await.unwrap();
-    let file = repository.files.get("backups/b", u64::MAX).await.unwrap().unwrap();
-    assert_eq!(repository.files.codec.decode("backups/b", file, usize::MAX).unwrap()[0], 1, "the format");
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use std::time::Duration;
 async fn a_create_that_is_killed_at_any_step_lists_no_half_backup_and_goes_on() {
     for options in [named("a"), CreateOptions::default()] {
         for steps in 0.. {
-            let (folder, cluster) = (scratch(), Cluster::new(2, 60).with_carts().with_format_2());
+            let (folder, cluster) = (scratch(), Cluster::new(2, 60).with_carts());
             let repository = in_folder(folder.path(), None).await;
             let (stopping, stepped) = Stepped::of(&repository);
             if stepped.run(&mut Box::pin(cluster.back_up_with(&stopping, &options)), steps).await.is_some() {

@@ -10,7 +10,7 @@ use crate::storage::{AppliedState, blocking};
 use crate::wire::{Fetch, Kind};
 use anyhow::Context as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use mks_logic::cluster::{CATCH_UP_LEVEL, Entry, Refusal, State};
+use mks_logic::cluster::{Entry, Refusal, State};
 use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub(crate) async fn run(core: Arc<SharedLog>) {
 
 fn is_due(core: &SharedLog) -> bool {
     let misses_heartbeat = !core.is_leader() && core.silence() > LEARNER_HEARTBEAT + 2 * PAUSE;
-    (misses_heartbeat || core.leader().is_none()) && !core.is_stalled() && core.state.borrow().level >= CATCH_UP_LEVEL
+    (misses_heartbeat || core.leader().is_none()) && !core.is_stalled()
 }
 
 pub(super) fn members_after(core: &SharedLog, last: NodeId) -> Vec<NodeId> {

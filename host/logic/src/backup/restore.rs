@@ -5,7 +5,7 @@
 
 use super::dots::SiblingDots;
 use super::writes::{RestoreWrites, VisibleValue, Write};
-use crate::cluster::{KeyspaceKind, RESTORED_DOTS_LEVEL, RestoreMode, State, UNDO_LEVEL};
+use crate::cluster::{KeyspaceKind, RestoreMode, State};
 use crate::coordinator::retry::{RequestId, fingerprint, item_id};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
@@ -35,9 +35,6 @@ pub enum Restored {
     Kept,
     /// The values were written, but the keyspace's resolver preferred or merged in another version.
     Overruled,
-    /// An undo has left the key alone, because it has only the first of its siblings. Either a client has chosen that
-    /// value, or an earlier undo was interrupted. From [`RESTORED_DOTS_LEVEL`] on, the dot tells which.
-    Partial,
 }
 
 /// The state of a key's restore after a step.
@@ -112,7 +109,7 @@ pub struct KeyRestore {
     reads_back: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
-    /// Set if the values become siblings, and the cluster lets a restore choose their dots.
+    /// Set if the values become siblings.
     dots: Option<SiblingDots>,
     stage: RestoreStage,
     /// The outcome if the writes take effect.
@@ -148,7 +145,7 @@ impl KeyRestore {
         let only_missing = mode == RestoreMode::Missing;
         let needs_absence = match writes.kind {
             // A replacement would remove concurrent values.
-            KeyspaceKind::DataType | KeyspaceKind::Documents => (is_new || only_missing) && state.level >= UNDO_LEVEL,
+            KeyspaceKind::DataType | KeyspaceKind::Documents => is_new || only_missing,
             _ => keyspace.is_linearizable() && is_undo && only_missing,
         };
         let is_backdated = is_undo && only_missing && writes.kind == KeyspaceKind::LastWriteWins;
@@ -175,7 +172,8 @@ impl KeyRestore {
                 .then(|| state.closed().clock.max(closed_at)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             context: None,
-            dots: (writes.has_siblings() && state.level >= RESTORED_DOTS_LEVEL)
+            dots: writes
+                .has_siblings()
                 .then(|| SiblingDots::new(record, closed.map_or(attempt.id, |restore| restore.epoch.0.into()))),
             stage: if reads_first { RestoreStage::Read } else { RestoreStage::Write(0) },
             outcome: if writes.has_value() { Restored::Written } else { Restored::Absent },
@@ -344,14 +342,11 @@ impl KeyRestore {
         let is_joined = self.writes.kind.joins_states();
         // Equal views of a data type may hide other states, and other expiry times.
         let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
-        let is_begun = is_undo && self.dots.is_none() && self.writes.may_be_begun(&present.values);
         self.outcome = match self.mode {
             _ if is_undo && trusts_reads && self.writes.would_leave(&present.values) => Restored::Unchanged,
             RestoreMode::Over if is_undo => Restored::Replaced,
             RestoreMode::Over => Restored::Written,
             RestoreMode::Missing if is_own && !is_joined || present.is_interrupted => Restored::Written,
-            RestoreMode::Missing if is_begun && present.values.len() > 1 => Restored::Written,
-            RestoreMode::Missing if is_begun => Restored::Partial,
             RestoreMode::Missing => Restored::Kept,
         };
         is_own || matches!(self.outcome, Restored::Written | Restored::Replaced)

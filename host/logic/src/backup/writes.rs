@@ -109,13 +109,6 @@ impl RestoreWrites {
         self.all.iter().any(|write| write.value.is_some())
     }
 
-    /// Whether `present` are siblings that an interruption of the writes could have left.
-    pub(super) fn may_be_begun(&self, present: &[VisibleValue]) -> bool {
-        self.has_siblings()
-            && self.shown.first().is_some_and(|first| present.contains(first))
-            && present.iter().all(|one| self.shown.contains(one))
-    }
-
     /// Whether `present` are the values that the writes would leave.
     pub(super) fn would_leave(&self, present: &[VisibleValue]) -> bool {
         present.iter().all(|one| self.shown.contains(one)) && self.shown.iter().all(|one| present.contains(one))

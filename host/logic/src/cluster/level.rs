@@ -11,25 +11,6 @@ use alloc::format;
 
 /// The highest feature level that this release supports. docs/design/membership.md explains how levels gate new
 /// formats.
-///
-/// - 0: the first release.
-/// - 1: the stored cluster state begins with its level; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
-///   [`QUERIES_LEVEL`]; [`RECEIPTS_LEVEL`].
-/// - 2: [`ACCESS_LEVEL`].
-/// - 3: [`HELD_NAMES_LEVEL`].
-/// - 4: [`PURGE_LEVEL`].
-/// - 5: [`LINEARIZABLE_LEVEL`].
-/// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
-/// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
-///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
-///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
-///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
-/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`]; [`REBUILD_LEVEL`]; [`PUT_RECEIPTS_LEVEL`];
-///   [`RESTORED_DOTS_LEVEL`]; [`REVERT_LEVEL`]; [`LOSSES_LEVEL`]; [`TOKEN_EVICTION_LEVEL`];
-///   [`RECOVERY_LEVEL`]; [`BACKUP_MAKERS_LEVEL`]; [`CUT_OFF_LEVEL`]; [`DOCUMENTS_LEVEL`]; [`SECTIONS_LEVEL`];
-///   [`BACKUP_FORMAT_3_LEVEL`]; [`KEPT_EXPIRY_LEVEL`].
-/// - 9: [`COPIES_RULES_LEVEL`]; [`PEER_REPAIR_LEVEL`]; [`ORDER_LEVEL`]; [`DEDUP_EPOCH_LEVEL`];
-///   [`ACCESS_HISTORY_LEVEL`].
 pub const LEVEL: u32 = 9;
 
 /// The lowest level at which a node serves: that of the last release. Below it, a node only follows the epoch log
@@ -51,17 +32,7 @@ pub const ORDER_LEVEL: u32 = 9;
 /// From this feature level on, the search for a receipt names its epoch, and owners that know a later ring refuse it.
 pub const DEDUP_EPOCH_LEVEL: u32 = 9;
 
-/// From this feature level on, an operation of a data type can set the TTL of a new value only.
-pub const KEPT_EXPIRY_LEVEL: u32 = 8;
-
-/// From this feature level on, a backup may patch large buckets, have pages, and be made in segments.
-pub const BACKUP_FORMAT_3_LEVEL: u32 = 8;
-
-/// From this feature level on, anti-entropy compares a large bucket in sections.
-pub const SECTIONS_LEVEL: u32 = 8;
-
-/// From this feature level on, data types have puts, gets, touches, validators and conditions, and filters search
-/// arrays.
+/// From this feature level on, keyspaces of data types may have documents and validators.
 pub const DOCUMENTS_LEVEL: u32 = 8;
 
 /// From this feature level on, the epoch log has a [`super::Generation`]. A recovery raises the cluster to it.
@@ -69,15 +40,6 @@ pub const RECOVERY_LEVEL: u32 = 8;
 
 /// From this feature level on, the epoch log has [`super::BackupMakers`].
 pub const BACKUP_MAKERS_LEVEL: u32 = 8;
-
-/// From this feature level on, a node that restarts in a region without a leader coordinates writes.
-pub const CUT_OFF_LEVEL: u32 = 8;
-
-/// From this feature level on, the puts and deletes of causal keyspaces leave receipts.
-pub const PUT_RECEIPTS_LEVEL: u32 = 8;
-
-/// From this feature level on, a restore chooses the dots of the siblings that it writes.
-pub const RESTORED_DOTS_LEVEL: u32 = 8;
 
 /// From this feature level on, the epoch log has [`super::Losses`].
 pub const LOSSES_LEVEL: u32 = 8;
@@ -95,9 +57,6 @@ pub const REBUILD_LEVEL: u32 = 8;
 /// From this feature level on, the deletes of a keyspace may erase, whatever its resolver is.
 pub const ERASE_LEVEL: u32 = 8;
 
-/// From this feature level on, a delete may trim the states of a data type, and an expiry spares renewed states.
-pub const TRIM_LEVEL: u32 = 8;
-
 /// From this feature level on, the epoch log has [`super::PluginUses`], and removes unused plugins with parameters.
 pub const PLUGIN_USES_LEVEL: u32 = 8;
 
@@ -110,55 +69,14 @@ pub const PARAMETERS_LEVEL: u32 = 7;
 /// From this feature level on, keyspaces may have validators, and reads may have filters.
 pub const INSPECTOR_LEVEL: u32 = 7;
 
-/// From this feature level on, clients can change the lifetime of a value, and a put can keep it.
-pub const TOUCH_LEVEL: u32 = 7;
-
-/// From this feature level on, an operation of a data type may have a question. A linearizable key stores the answer.
-pub const ANSWERS_LEVEL: u32 = 7;
-
-/// From this feature level on, a member that hears no leader stores the later cluster state of another member. An older
-/// release would ignore it, and go back to an earlier epoch.
-pub const CATCH_UP_LEVEL: u32 = 7;
-
-/// From this feature level on, an owner tells other nodes that its engine lacks memory. Before, it reports a full disk.
-pub const MEMORY_FULL_LEVEL: u32 = 7;
-
-/// From this feature level on, a sandboxed engine may change its files to a format that earlier releases can't open.
-pub const ENGINE_FORMAT_LEVEL: u32 = 7;
-
-/// From this feature level on, a Paxos proposer may send a prepare and an accept as one request.
-pub const OFFER_LEVEL: u32 = 7;
-
-/// From this feature level on, a plugin may have more than 4 MiB.
-pub const LARGE_PLUGINS_LEVEL: u32 = 7;
-
-/// From this feature level on, a data type may export `meaning`. An older node would compare its states by bytes, and
-/// put it into quarantine.
-pub const MEANING_LEVEL: u32 = 7;
-
-/// From this feature level on, nodes answer `Peer.PluginLog`. An older node would count the call as a malformed input.
-pub const PLUGIN_LOGS_LEVEL: u32 = 7;
-
-/// From this feature level on, a linearizable key records which of its writes were take-overs or retries.
-pub const ATTEMPTS_LEVEL: u32 = 7;
-
-/// From this feature level on, every leader can read and prune backups with patches, so backups may have them.
-pub const BACKUP_FORMAT_2_LEVEL: u32 = 7;
-
 /// From this feature level on, the epoch log has [`super::BackupDetails`].
 pub const BACKUP_DETAILS_LEVEL: u32 = 7;
-
-/// From this feature level on, a restore can write into an open keyspace, and can fill only absent keys of a data type.
-pub const UNDO_LEVEL: u32 = 7;
 
 /// From this feature level on, the cluster can take, schedule and restore backups.
 pub const BACKUP_LEVEL: u32 = 6;
 
 /// From this feature level on, users can change their own password and API tokens without the right `users`.
 pub const OWN_ACCOUNT_LEVEL: u32 = 6;
-
-/// From this feature level on, nodes answer `Peer.Load`. An older node would count the call as a malformed input.
-pub const LOAD_LEVEL: u32 = 6;
 
 /// From this feature level on, the cluster can have linearizable keyspaces, whose writes may have conditions.
 pub const LINEARIZABLE_LEVEL: u32 = 5;
@@ -181,18 +99,8 @@ pub const ACCESS_LEVEL: u32 = 2;
 /// answers there.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
-/// From this feature level on, all owners answer whether they have the receipt of an operation on a data type.
-pub const RECEIPTS_LEVEL: u32 = 1;
-
 /// From this feature level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;
-
-/// From this feature level on, a plugin's first quarantine for repeated failures is temporary.
-pub const PAUSE_LEVEL: u32 = 1;
-
-/// From this feature level on, a node may rely on its peers to support paged range reads and scans
-/// ([`crate::protocol::page`]), watches, and session tokens.
-pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
     /// Whether the cluster has the data of an earlier release, and serves only once its level has risen.

@@ -180,10 +180,10 @@ impl ListOp {
         Self { bytes_max, records_max, ..self }
     }
 
-    /// Excludes the owners in `unable` from the read. They run an older release, which cannot serve paged range reads.
+    /// Excludes the `skipped` owners from the read.
     #[must_use]
-    pub fn without(mut self, unable: &[NodeId]) -> Self {
-        for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
+    pub fn without(mut self, skipped: &[NodeId]) -> Self {
+        for owner in self.owners.iter_mut().filter(|owner| skipped.contains(&owner.node)) {
             owner.response = OwnerResponse::Refused;
             owner.asked = Some(false);
         }

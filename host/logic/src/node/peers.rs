@@ -3,13 +3,12 @@
 use super::requests::dedup::DedupAsk;
 use super::shared::context::context;
 use super::{Node, Step, Waiter};
-use crate::cluster::MEMORY_FULL_LEVEL;
 use crate::cluster::gossip::Membership;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::Clocks;
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
-use crate::protocol::message::{Message, Refused, Vote, WriteOutcome};
+use crate::protocol::message::{Message, Refused};
 use crate::protocol::request::Request;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -31,14 +30,7 @@ impl Node {
 
     /// Sends a message to a peer. A request to a disconnected peer is dropped, and [`Self::resend`] repeats it after
     /// the reconnect.
-    pub(crate) fn send(&self, step: &mut Step<'_>, to: NodeId, mut message: Message) {
-        if self.view.state.level < MEMORY_FULL_LEVEL
-            && let Message::Written { outcome: WriteOutcome::Refused(refused), .. }
-            | Message::Voted { vote: Vote::Refused(refused), .. } = &mut message
-            && *refused == Refused::MemoryFull
-        {
-            *refused = Refused::DiskFull;
-        }
+    pub(crate) fn send(&self, step: &mut Step<'_>, to: NodeId, message: Message) {
         if self.view.can_send(to, &message) {
             step.out.push(Effect::Send { to, message });
         }

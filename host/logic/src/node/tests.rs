@@ -10,7 +10,6 @@ mod coordinator;
 mod plugin;
 mod hints;
 mod inspectors;
-mod levels;
 mod lifetimes;
 mod linearizable;
 mod list;

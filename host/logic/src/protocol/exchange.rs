@@ -112,7 +112,7 @@ pub enum SyncRefused {
     RingMismatch,
 }
 
-/// A range of the storage keys of one bucket. Below [`crate::cluster::SECTIONS_LEVEL`], it is always the whole bucket.
+/// A range of the storage keys of one bucket.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Section {
     pub bucket: u16,
@@ -214,12 +214,12 @@ pub struct Prints {
 pub enum Work {
     /// A request for the in-memory digest of each hash bucket of a partition.
     Digests(Range),
-    /// Divide each section into slices, and compute one digest per slice. Stop when the digests fill one message. With
-    /// `splits`, a large section becomes several.
-    Sketch { range: Range, nonce: u64, sections: Vec<Section>, splits: bool },
-    /// List the hashes of the local records in those slices whose digests differ from the peer's. With `splits`, list
+    /// Divide each section into slices, and compute one digest per slice. Stop when the digests fill one message. A
+    /// large section becomes several.
+    Sketch { range: Range, nonce: u64, sections: Vec<Section> },
+    /// List the hashes of the local records in those slices whose digests differ from the peer's. List
     /// only the first part of a section that is far larger here.
-    List { range: Range, nonce: u64, sketches: Vec<Sketch>, splits: bool },
+    List { range: Range, nonce: u64, sketches: Vec<Sketch> },
     /// Compare the peer's record hashes with the local records, to find what either node lacks. If `after` is set, find
     /// only what the peer lacks after that storage key, as a handover needs.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },

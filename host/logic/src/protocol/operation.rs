@@ -5,12 +5,11 @@
 //! its properties are defined.
 
 use crate::cluster::access::Right;
-use crate::cluster::{BACKUP_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::protocol::pack::Pack;
-use crate::protocol::page::{Listing, Show, Span};
+use crate::protocol::page::{Listing, Span};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,7 +36,7 @@ pub enum Operation {
     List(Listing),
     /// A long poll for changed keys in a partition. It waits if there are no changes yet.
     Watch(Box<Poll>),
-    /// A request to overwrite a key's CRDT with an exported state. A read with [`Show::States`] exports such states.
+    /// A request to overwrite a key's CRDT with an exported state. A listing of states exports them.
     PutState { key: Key, state: Bytes },
     /// Reads digests or stored records for a backup.
     Pack(Box<Pack>),
@@ -82,7 +81,7 @@ pub struct Item {
 /// Declares the enum [`OperationKind`]. Each row gives a variant, its name, the access right that it needs, and its
 /// feature level.
 macro_rules! kinds {
-    ($($kind:ident: $name:literal, $right:ident, $level:expr;)*) => {
+    ($($kind:ident: $name:literal, $right:ident;)*) => {
         /// The type of an [`Operation`], without its arguments. Metrics, access rights and the audit log use it.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum OperationKind { $($kind,)* }
@@ -102,29 +101,23 @@ macro_rules! kinds {
             pub const fn right(self) -> Right {
                 match self { $(Self::$kind => Right::$right,)* }
             }
-
-            /// The lowest feature level at which a node can coordinate an operation of this kind.
-            #[must_use]
-            pub const fn level(self) -> u32 {
-                match self { $(Self::$kind => $level,)* }
-            }
         }
     };
 }
 
 kinds! {
-    Put: "put", Write, 0;
-    Get: "get", Read, 0;
-    Delete: "delete", Write, 0;
-    Batch: "batch", Write, 0;
-    Apply: "apply", Write, 0;
-    View: "view", Read, 0;
-    Range: "range", Read, QUERIES_LEVEL;
-    Scan: "scan", Read, QUERIES_LEVEL;
-    Watch: "watch", Read, QUERIES_LEVEL;
-    PutState: "put_state", Write, PURGE_LEVEL;
-    Pack: "pack", Read, BACKUP_LEVEL;
-    Touch: "touch", Write, TOUCH_LEVEL;
+    Put: "put", Write;
+    Get: "get", Read;
+    Delete: "delete", Write;
+    Batch: "batch", Write;
+    Apply: "apply", Write;
+    View: "view", Read;
+    Range: "range", Read;
+    Scan: "scan", Read;
+    Watch: "watch", Read;
+    PutState: "put_state", Write;
+    Pack: "pack", Read;
+    Touch: "touch", Write;
 }
 
 /// The keys that an operation reads or writes.
@@ -175,12 +168,6 @@ impl Operation {
             Self::PutState { .. } => OperationKind::PutState,
             Self::Pack(_) => OperationKind::Pack,
         }
-    }
-
-    /// The lowest feature level at which a node can coordinate the operation.
-    #[must_use]
-    pub const fn level(&self) -> u32 {
-        if matches!(self, Self::List(Listing { show: Show::States, .. })) { PURGE_LEVEL } else { self.kind().level() }
     }
 
     #[must_use]

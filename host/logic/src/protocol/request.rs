@@ -1,9 +1,6 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, INSPECTOR_LEVEL, KEPT_EXPIRY_LEVEL, LINEARIZABLE_LEVEL,
-    QUERIES_LEVEL, State, TOUCH_LEVEL, UNDO_LEVEL,
-};
+use crate::cluster::State;
 use crate::model::context::Context;
 use crate::model::id::{Dot, NodeId, PartitionId};
 use crate::model::time::Hlc;
@@ -151,61 +148,5 @@ impl Request {
         let regions = owners.len() / at_home.old.len().max(1);
         let needed = quorum.saturating_mul(regions.max(1) as u8);
         OpError::Timeout { write, acks: 0, needed, owners: owners.len() as u8, hints: 0, missed: MissedQuorum::Unknown }
-    }
-
-    /// The lowest feature level that supports all options of the request.
-    ///
-    /// An older release would silently ignore unknown options, so the request is forwarded only to nodes with this
-    /// level. All fields are destructured, so that a new one can't be overlooked.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        let Self {
-            operation,
-            session,
-            condition,
-            origin,
-            keeps_ttl,
-            question,
-            filter,
-            // A cluster has validators only if all members support them.
-            validated_by: _,
-            // The same holds for regions. Without them, every quorum is among all owners.
-            reach: _,
-            // Only an undo has it.
-            backdated_after: _,
-            // Every software release supports the following options, so they don't raise the feature level that the
-            // request needs.
-            quorum: _,
-            durability: _,
-            deadline_ms: _,
-            ttl_ms: _,
-            request_id: _,
-            context: _,
-            sloppy: _,
-            node_confirms: _,
-            // An older release may safely ignore `expires_ms`, because the request also carries the same expiry as
-            // `ttl_ms`.
-            expires_ms: _,
-            // An older release may safely ignore `retried`: a retry always reaches the same owner, which recognizes the
-            // request id.
-            retried: _,
-            // Without `first_arrived_ms`, an older release takes a take-over for a client's retry, which is stricter.
-            first_arrived_ms: _,
-            // A node on an older release may safely ignore the request's connection id. The id only attributes plugin
-            // failures to a client, and never changes the reply.
-            connection: _,
-        } = self;
-        let needs = [
-            (session.is_some(), QUERIES_LEVEL),
-            (condition.is_some(), LINEARIZABLE_LEVEL),
-            (condition.is_some() && matches!(operation, Operation::Apply { .. }), DOCUMENTS_LEVEL),
-            (*origin == Origin::Restore, BACKUP_LEVEL),
-            (*origin == Origin::Undo, UNDO_LEVEL),
-            (*keeps_ttl, TOUCH_LEVEL),
-            (*keeps_ttl && matches!(operation, Operation::Apply { .. }), KEPT_EXPIRY_LEVEL),
-            (question.is_some(), ANSWERS_LEVEL),
-            (filter.is_some(), INSPECTOR_LEVEL),
-        ];
-        needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }
 }

@@ -7,7 +7,7 @@ mod kept_answer;
 
 use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
-use crate::model::trail::{Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
+use crate::model::trail::{Arrival, Attempt, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError, validate_state};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
@@ -139,7 +139,7 @@ impl<'a> Register<'a> {
             || matches!(&result, Decided::NotApplied(error) if error.is_refusal());
         let may_have_copy = command.arrival.attempt != Attempt::First || command.proposed.is_some();
         if is_applied || is_rejected && may_have_copy {
-            let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
+            let entry = TrailEntry { id: command.id, revision, is_applied, ..Self::times_of(command.arrival) };
             self.trail.push(entry, self.draft.trail_writes_max);
             if let Decided::Applied { answer: Some(answer), expires_ms, .. } = &result {
                 self.trail.keep_answer(command.id, kept_answer::encode(command, answer, *expires_ms));
@@ -150,13 +150,9 @@ impl<'a> Register<'a> {
     }
 
     /// What the trail records of a write's arrival.
-    fn times_of(&self, Arrival { attempt, at_ms, id_ms }: Arrival) -> TrailEntry {
+    fn times_of(Arrival { attempt, at_ms, id_ms }: Arrival) -> TrailEntry {
         let latest_ms = id_ms.map_or(at_ms, |id_ms| id_ms.max(at_ms));
-        if self.draft.records_attempts {
-            return TrailEntry { attempt, arrived_ms: at_ms, ahead_ms: latest_ms - at_ms, ..TrailEntry::default() };
-        }
-        // Earlier releases keep one time for all forgotten writes. Limit how long a wrong id can block retries.
-        TrailEntry { arrived_ms: latest_ms.min(self.draft.wall_ms + RETRY_WINDOW_MS), ..TrailEntry::default() }
+        TrailEntry { attempt, arrived_ms: at_ms, ahead_ms: latest_ms - at_ms, ..TrailEntry::default() }
     }
 
     /// Gives a retry the outcome of its earlier attempt.

@@ -128,8 +128,6 @@ pub struct Session {
     suspects: Suspects,
     /// How many more times the session may ask for the digests before it reads a bucket.
     rechecks: u8,
-    /// Whether the peer understands sections that are not whole buckets.
-    splits: bool,
     /// The section that the session compares, or at which an earlier one was interrupted.
     position: Option<Section>,
     /// The requests that have only walked on through a large bucket, or repeated the first one. They don't count
@@ -202,7 +200,6 @@ impl Session {
             local_digests: Vec::new(),
             suspects: Suspects::default(),
             rechecks: 0,
-            splits: false,
             position: None,
             free_steps: 0,
             plan: VecDeque::new(),
@@ -242,11 +239,11 @@ impl Session {
         Self { may_copy: cursor.is_none(), copy: cursor, ..self }
     }
 
-    /// Lets the session split large buckets. It begins at the [`Self::position`] of an `earlier` session, so that
+    /// Lets the session begin at the [`Self::position`] of an `earlier` session, so that
     /// sessions which are always interrupted still reach each record.
     #[must_use]
-    pub fn splitting(self, earlier: Option<Section>) -> Self {
-        Self { splits: true, position: earlier, ..self }
+    pub fn resuming(self, earlier: Option<Section>) -> Self {
+        Self { position: earlier, ..self }
     }
 
     /// Makes the session ask for the digests again before it reads a bucket, because clients write to the partition.
@@ -328,7 +325,7 @@ impl Session {
         if !self.plan.is_empty() {
             self.position = self.plan.front().cloned();
             let sections = self.plan.drain(..self.plan.len().min(PAGE_BUCKETS)).collect();
-            return SyncAction::Work(Work::Sketch { range, nonce, sections, splits: self.splits });
+            return SyncAction::Work(Work::Sketch { range, nonce, sections });
         }
         let after = self.bulk.after.clone();
         match bulk {
@@ -579,8 +576,8 @@ impl Session {
     }
 }
 
-/// Whether the list of a peer that splits no buckets shows that a copy costs less than a comparison. A list that was
-/// cut off at the message size limit needs further rounds, and each reads the whole bucket on both owners.
+/// Whether a peer's list shows that a copy costs less than a comparison. A list that was cut off needs further rounds,
+/// and each reads the whole section on both owners.
 fn lacks_most(list: &List) -> bool {
     list.more && list.bits < SLICE_BITS_MAX && list.prints.len() >= SPARSE_SLICE_PRINTS * list.slices.len().max(1)
 }

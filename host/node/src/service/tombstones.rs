@@ -1,6 +1,6 @@
 //! Explains why the tombstones of a keyspace are not purged.
 
-use mks_logic::cluster::{PURGE_LEVEL, PurgeRule, State};
+use mks_logic::cluster::{PurgeRule, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
 use mks_logic::replica::purge::yields_to_later_writes;
@@ -12,7 +12,6 @@ use std::sync::Arc;
 const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may affect the result of any later write";
 const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results";
 const QUARANTINED: &str = "its resolver is in quarantine";
-const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";
 
 /// Caches one test result per resolver: whether a write always wins over an older tombstone. See
 /// [`yields_to_later_writes`].
@@ -27,22 +26,21 @@ impl ResolverProbes {
         if let PurgeRule::IfResolverYields(resolver) = rule {
             self.probe(plugins, resolver).await;
         }
-        self.known_reason(state, rule)
+        self.known_reason(rule)
     }
 
     /// Returns why a keyspace's tombstones can't be purged, or `None` if they can.
     ///
     /// For example, the resolver may let a tombstone win over a later write. This function only looks up earlier tests
     /// for that, and treats an untested resolver as safe.
-    pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
+    pub(crate) fn known_reason(&self, rule: PurgeRule) -> Option<&'static str> {
         match rule {
-            PurgeRule::Latest | PurgeRule::Erased => None,
             PurgeRule::Never => Some(MERGES_AT_WRITE),
             PurgeRule::IfResolverYields(ResolverHash::NONE) => Some(QUARANTINED),
             PurgeRule::IfResolverYields(resolver) if self.0.lock().get(&resolver) == Some(&false) => {
                 Some(TOMBSTONE_WINS)
             }
-            PurgeRule::IfResolverYields(_) | PurgeRule::Causal => (state.level < PURGE_LEVEL).then_some(NOT_UPGRADED),
+            PurgeRule::Latest | PurgeRule::Erased | PurgeRule::Causal | PurgeRule::IfResolverYields(_) => None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::Reconciler;
 use crate::registry::built_in;
-use mks_logic::cluster::{Copies, Entry, Keyspace, PLUGIN_USES_LEVEL, State, TRIM_LEVEL};
+use mks_logic::cluster::{Copies, Entry, Keyspace, State};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{DataTypes, ResolverHash, Role, TypeError};
@@ -19,7 +19,7 @@ impl Reconciler {
     pub(super) async fn report_filters(&mut self, state: &State) {
         let used: Vec<ResolverHash> = self.plugins.filters.lock().iter().copied().collect();
         for plugin in used {
-            let is_tracked = state.level >= PLUGIN_USES_LEVEL && state.plugins.contains_key(&plugin);
+            let is_tracked = state.plugins.contains_key(&plugin);
             if !is_tracked || state.plugin_uses.is_filter_reported(plugin) {
                 self.plugins.filters.lock().remove(&plugin);
             } else if self.is_due(plugin) && !self.propose(Entry::FilterUsed { plugin }).await {
@@ -43,7 +43,7 @@ impl Reconciler {
     /// such a keyspace gets this node's build, which reads the same states. A keyspace whose type has documents gets
     /// that role then. Every member proposes that, and the first proposal takes effect.
     pub(super) async fn correct_types(&mut self, state: &State) {
-        for (id, keyspace) in state.keyspaces.iter().filter(|_| state.level >= TRIM_LEVEL) {
+        for (id, keyspace) in &state.keyspaces {
             let hash = keyspace.resolver_hash;
             if !keyspace.typed() || !self.plugins.is_ready(hash) || !self.is_due(hash) {
                 continue;
@@ -53,7 +53,7 @@ impl Reconciler {
             self.current_types.extend(Some((hash, state.level)).filter(|_| !is_current && correction.is_none()));
             let resolver_hash = correction.unwrap_or(hash);
             let role = match keyspace.role {
-                Role::DataType => self.plugins.role_of_type(resolver_hash, state.level),
+                Role::DataType => self.plugins.role_of_type(resolver_hash),
                 role => role,
             };
             if (resolver_hash, role) == (hash, keyspace.role) {

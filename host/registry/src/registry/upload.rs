@@ -61,11 +61,9 @@ impl Plugins {
     /// Returns the upload of a plugin that the cluster lists, if this node has checked, stored and loaded it.
     fn find_installed(self: &Arc<Self>, state: &State, hash: ResolverHash) -> Option<Upload> {
         let Announced { name, version, bytes, role, .. } = state.plugins.get(&hash)?.clone();
-        let has_meaning = self.sandbox.data_type(hash).is_some_and(|data_type| data_type.has_meaning());
         let laws = self.law_report(hash)?;
-        // The cluster has the plugin already, so neither its imports nor its declarations need a check of the level.
-        let (needs_order, reads_parameters) = (false, false);
-        let info = PluginInfo { hash, name, version, bytes, role, has_meaning, needs_order, reads_parameters, laws };
+        // The cluster has the plugin already, so its declarations need no check of the level.
+        let info = PluginInfo { hash, name, version, bytes, role, needs_order: false, laws };
         let upload = Upload::pin(self, info, None);
         (self.is_ready(hash) && matches!(self.components.read(hash), Ok(Some(_)))).then_some(upload)
     }

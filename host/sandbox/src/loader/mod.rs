@@ -5,7 +5,6 @@ pub(crate) mod debug_output;
 pub(crate) mod sections;
 pub mod parameters;
 pub(crate) mod configuration;
-pub(crate) mod earlier_limits;
 mod expansion;
 pub(crate) mod javascript;
 

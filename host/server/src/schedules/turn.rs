@@ -3,9 +3,7 @@
 use anyhow::{Context as _, bail};
 use mks_admin::backup::LocalSource;
 use mks_backup::{BackupSource as _, CreateOptions, ErrorKind, Lacking, Repository, Retention, Summary};
-use mks_logic::cluster::{
-    BACKUP_DETAILS_LEVEL, BACKUP_MAKERS_LEVEL, BackupChange, Completed, Entry, Schedule, ScheduleDetails, State,
-};
+use mks_logic::cluster::{BackupChange, Completed, Entry, Schedule, ScheduleDetails, State};
 use mks_logic::protocol::pack::Pack;
 use mks_os::clock::wall_ms;
 use mks_settings::{Backup, read_key};
@@ -150,9 +148,7 @@ impl<'a> ScheduleTurn<'a> {
 
     /// Lets the epoch log number the next backup, by which it later knows the backup as its own.
     async fn next_id(&self, maker: u64) -> anyhow::Result<Option<u128>> {
-        if self.state.level >= BACKUP_MAKERS_LEVEL {
-            self.propose(BackupChange::Begin { maker }).await?;
-        }
+        self.propose(BackupChange::Begin { maker }).await?;
         Ok(self.source.0.epoch_log.watch().borrow().backup_makers.id_of(maker))
     }
 
@@ -180,9 +176,6 @@ impl<'a> ScheduleTurn<'a> {
         FinishedBackup { backup, lacking }: FinishedBackup,
     ) -> anyhow::Result<()> {
         let schedule = self.target.to_owned();
-        if self.state.level < BACKUP_DETAILS_LEVEL {
-            return self.propose(BackupChange::Completed { schedule: Some(schedule), backup }).await;
-        }
         let lacking: Vec<String> = lacking.iter().map(ToString::to_string).collect();
         let lacking = (!lacking.is_empty()).then(|| format!("{} lacks {}", backup.name, lacking.join(", and ")));
         self.propose(BackupChange::Saved { schedule, backup, repository: repository.identify().await?, lacking }).await
@@ -207,7 +200,7 @@ impl<'a> ScheduleTurn<'a> {
 
     async fn prune(&self, repository: &Repository) -> anyhow::Result<()> {
         // The backups of a clone would push out this cluster's own, or the other way round.
-        if self.state.level >= BACKUP_MAKERS_LEVEL && self.finds_clone(repository).await? {
+        if self.finds_clone(repository).await? {
             return Ok(());
         }
         // The operator may have raised the numbers during the backup.
@@ -223,9 +216,6 @@ impl<'a> ScheduleTurn<'a> {
 
     /// Reads a `share` of the objects, and those that are known as damaged. Reports their damage, or else `gap`.
     async fn check(&self, repository: &Repository, share: f64, gap: Option<String>) -> anyhow::Result<()> {
-        if self.state.level < BACKUP_DETAILS_LEVEL {
-            return Ok(());
-        }
         let checked = repository.check_share(self.details.check_cursor, share).await;
         let checked = checked.context("the backup is complete, but the repository was not checked")?;
         let damage = checked.damage.or(gap);

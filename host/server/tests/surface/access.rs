@@ -6,7 +6,6 @@ use super::http::{ask, ask_with};
 use super::session::{Client, get, put};
 use mks::security::bearer::Signer;
 use mks::security::settings::{Audit, Settings};
-use mks_logic::cluster::ACCESS_LEVEL;
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::change_access_request::Change;
@@ -55,7 +54,6 @@ impl Guarded {
         let (home, audit) = (tempfile::tempdir().unwrap(), Audit { data: vec!["def*".into()], ..Audit::default() });
         let settings = Settings { data_dir: home.path().into(), audit, ..Settings::default() };
         let guarded = Self { node: FakeNode::start_with(|handle| handle.security = security(settings)).await, home };
-        guarded.node.log.edit(|state| state.level = ACCESS_LEVEL);
         guarded.change(Change::Mode(AccessMode::On.into())).await;
         guarded
     }

@@ -3,7 +3,6 @@
 use super::access::{Guarded, root};
 use super::fake::until;
 use super::http::{Page, ask_with};
-use mks_logic::cluster::OWN_ACCOUNT_LEVEL;
 use mks_proto::v1::UserSettings;
 use mks_proto::v1::change_access_request::Change;
 use serde_json::{Value, json};
@@ -34,8 +33,6 @@ async fn a_new_password_needs_the_old_one_and_ends_logins() {
     let change = async |old, new| {
         send(&guarded, &login, "POST /v1/account/password", json!({ "old_password": old, "new_password": new })).await
     };
-    assert_eq!(change("the old one", "the new one").await.error(), (501, "NOT_UPGRADED".into()));
-    guarded.node.log.edit(|state| state.level = OWN_ACCOUNT_LEVEL);
     assert_eq!(change("a wrong one", "the new one").await.error(), (403, "FORBIDDEN".into()));
     assert_eq!(change("the old one", "").await.error(), (400, "INVALID".into()));
     assert_eq!(change("the old one", "the new one").await.status, 200);
@@ -50,7 +47,6 @@ async fn a_new_password_needs_the_old_one_and_ends_logins() {
 #[tokio::test]
 async fn users_create_list_and_revoke_only_their_own_tokens() {
     let (guarded, token, login) = with_ada().await;
-    guarded.node.log.edit(|state| state.level = OWN_ACCOUNT_LEVEL);
     let of_grace = guarded.user("grace", "write:default").await;
     let create = async |token: &str| {
         send(&guarded, token, "POST /v1/account/tokens", json!({ "lifetime_ms": 3_600_000, "roles": ["admin"] })).await

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mks::net::BufferBudget;
 use mks::observe::metrics::Surface;
 use mks_epoch_log::EpochLog as _;
-use mks_logic::cluster::LINEARIZABLE_LEVEL;
+use mks_logic::cluster::SERVING_LEVEL;
 use mks_proto::detail_of;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::condition::When::{self, Absent, Present, Revision};
@@ -289,13 +289,12 @@ async fn settings_that_contradict_a_linearizable_keyspace_are_refused() {
 }
 
 #[tokio::test]
-async fn no_linearizable_keyspace_is_proposed_while_members_run_an_earlier_release() {
+async fn no_keyspace_changes_while_the_cluster_waits_for_its_upgrade() {
     let node = FakeNode::start().await;
-    node.log.edit(|state| state.level = LINEARIZABLE_LEVEL - 1);
+    node.log.edit(|state| state.level = SERVING_LEVEL - 1);
     // Without a leader, every proposal fails with NO_LEADER. So another error shows that nothing was proposed.
     *node.log.leader.lock().unwrap() = None;
-    let status = create(&node, linearizable("x")).await.unwrap_err();
-    assert!(status.message().contains("upgrade all members first"), "{status}");
-    assert_eq!(reason(&alter(&node, linearizable("default")).await.unwrap_err()), "INVALID");
+    assert_eq!(reason(&create(&node, linearizable("x")).await.unwrap_err()), "NOT_UPGRADED");
+    assert_eq!(reason(&alter(&node, linearizable("default")).await.unwrap_err()), "NOT_UPGRADED");
     assert!(node.log.watch().borrow().keyspace("x").is_none());
 }

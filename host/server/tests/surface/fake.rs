@@ -498,6 +498,7 @@ fn state() -> State {
     };
     State {
         cluster: 0xC0FFEE,
+        level: mks_logic::cluster::SERVING_LEVEL,
         epoch: Epoch(4),
         partition_bits: PARTITION_BITS,
         expect: 3,

@@ -56,29 +56,14 @@ async fn an_unknown_plugin_is_refused_with_a_hint_to_install_it() {
 }
 
 #[tokio::test]
-async fn more_than_4_mib_need_level_7() {
+async fn parameters_need_a_plugin_that_takes_them() {
     let node = FakeNode::start().await;
-    for (level, extra, reason) in [(6, 0, "BAD_PLUGIN"), (6, 1, "NOT_UPGRADED"), (7, 1, "BAD_PLUGIN")] {
-        node.log.edit(|state| state.level = level);
-        let piece = vec![0; (4 << 20) + extra];
-        let upload =
-            InstallPluginRequest { total_bytes: piece.len() as u64, piece: piece.into(), ..Default::default() };
-        let refused = node.admin().await.install_plugin(tokio_stream::iter([upload])).await.unwrap_err();
-        assert_eq!(error_of(&refused).1, reason, "{refused:?}");
-    }
-}
-
-#[tokio::test]
-async fn parameters_need_level_7_and_a_plugin_that_takes_them() {
-    let node = FakeNode::start().await;
-    for (level, base, name, reason, text) in [
-        (6, "highest-field", "field", "NOT_UPGRADED", "plugins with parameters"),
-        (7, "", "field", "INVALID", "must name a `base`"),
-        (7, "lww", "field", "INVALID", "takes no parameters"),
-        (7, "highest", "field", "UNKNOWN_PLUGIN", "highest-field, json-schema"),
-        (7, "highest-field", "Field", "INVALID", "can't be named"),
+    for (base, name, reason, text) in [
+        ("", "field", "INVALID", "must name a `base`"),
+        ("lww", "field", "INVALID", "takes no parameters"),
+        ("highest", "field", "UNKNOWN_PLUGIN", "highest-field, json-schema"),
+        ("highest-field", "Field", "INVALID", "can't be named"),
     ] {
-        node.log.edit(|state| state.level = level);
         let parameters = [(name.to_owned(), "/version".into())].into();
         let request = InstallPluginRequest { base: base.into(), parameters, ..Default::default() };
         let refused = node.admin().await.install_plugin(tokio_stream::iter([request])).await.unwrap_err();

@@ -2,7 +2,7 @@
 
 use super::fake::{FakeNode, keyspace};
 use bytes::Bytes;
-use mks_logic::cluster::{Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL};
+use mks_logic::cluster::{Keyspace, KeyspaceMode};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::trail::Trail;
@@ -28,7 +28,6 @@ const FIRST_ID: u32 = 90;
 /// Adds the linearizable keyspaces to the cluster state of `node`.
 pub(crate) fn add_keyspaces(node: &FakeNode) {
     node.log.edit(|state| {
-        state.level = LINEARIZABLE_LEVEL;
         for (id, name) in (FIRST_ID..).zip([LOCKS, NAMES, STOCK]) {
             let (mode, role) =
                 (KeyspaceMode::Linearizable, if name == STOCK { Role::DataType } else { Role::Resolver });

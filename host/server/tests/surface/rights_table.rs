@@ -141,6 +141,8 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         guarded.user("operator", "operate").await,
         guarded.user("admin", "").await,
     ];
+    // Calls that change the caller's own account then end before they check a password, which could forbid them too.
+    guarded.node.log.edit(|state| state.level = mks_logic::cluster::SERVING_LEVEL - 1);
     let (node, methods, routes) = (&guarded.node, grpc_paths(), mks_http::routes());
     let routes = routes.iter().map(|(route, _)| *route);
     let methods = methods.iter().map(String::as_str);

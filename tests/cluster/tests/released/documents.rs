@@ -84,18 +84,6 @@ impl Documents {
         assert_eq!(read("view order /total -k orders"), "19.90");
         run(KEYSPACES);
     }
-
-    /// Asserts that the node `id` refuses what an older node would skip, such as a validator or a condition.
-    pub(super) fn assert_waits_for_the_upgrade(&self, cluster: &Cluster, id: u64) {
-        for command in [
-            "mks keyspace alter orders --validator json-schema --param schema=false",
-            "write apply order 1 --if-absent -k orders",
-            "write put order 1 -k orders",
-            "mks list --where '/items/*=1' -k orders",
-        ] {
-            fails(cluster, &self.through(cluster, id, command), "mks: ");
-        }
-    }
 }
 
 /// Asserts that the release's keyspace `orders` gets puts, gets, touches and a validator, without a command for that.

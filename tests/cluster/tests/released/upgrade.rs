@@ -11,15 +11,9 @@ use super::make::{
 use super::{CASES, Case, everyday, regions};
 use crate::bitcask::{Overwrites, segments};
 use crate::browsing::versions;
-use crate::plugin_lifecycle::{done, install, refusal};
 use crate::regions::keys::wait_readable;
 use crate::regions::layout::{self, EU, Layout, US};
-use crate::security::{fails, succeeds, until_prints};
 use mks_client::{Client, if_absent, key, put_if_request};
-use mks_logic::cluster::{
-    BACKUP_LEVEL, DOCUMENTS_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL,
-    MEANING_LEVEL, QUERIES_LEVEL, REGIONS_LEVEL, TOUCH_LEVEL,
-};
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
     Cluster, Load, LwwWorkload, Node, NodeSetup, SMALL_BITCASK, TextClient as _, curl, metric_sum, mks_at, mks_binary,
@@ -34,12 +28,12 @@ pub(super) const OLD: &str = "MKS_OLD_BIN";
 const IDS: [u64; 3] = [1, 2, 3];
 /// Keys that clients put, delete and read at the same time.
 const KEYS: u64 = 60;
-/// A linearizable keyspace. If the release has none, it is created after the upgrade.
+/// A linearizable keyspace.
 const STRONG: &str = "strong";
 /// The writes that each load gets acknowledged at least, with each mix of releases.
 const WRITES_PER_STAGE: u64 = 50;
 
-/// The level that the cluster has reached. Zero for the first release, which has no levels.
+/// The level that the cluster has reached.
 pub(super) fn level(cluster: &Cluster) -> u32 {
     let epochs = mks_json(&cluster.node(1).client_address().to_string(), &["epoch"]);
     let level_of = |what: &str| what.split_once("reached level ")?.1.split(':').next()?.parse().ok();
@@ -83,28 +77,6 @@ fn assert_nodes_serve(cluster: &Cluster, old: &Path, stage: usize) {
     }
 }
 
-/// Asserts that no node creates a linearizable keyspace, or writes a conditional put, while one runs a release
-/// without them.
-async fn assert_conditions_are_refused(cluster: &Cluster, old_nodes: &[u64]) {
-    for id in IDS {
-        let (address, client) = (cluster.node(id).client_address().to_string(), cluster.node(id).client());
-        // A node of the release ignores the option and creates a plain keyspace, which the command line then reports.
-        let name = if old_nodes.contains(&id) { format!("plain-{}-{id}", old_nodes.len()) } else { STRONG.to_owned() };
-        let created = mks_at(&address, &["keyspace", "create", &name, "--linearizable"]);
-        assert!(created.status != 0 && created.stderr.contains("upgrade"), "node {id}: {created:?}");
-        assert_eq!(client.get_text_in(STRONG, "name").await.unwrap_err().reason(), "UNKNOWN_KEYSPACE", "node {id}");
-
-        // The first client sends a unary call, and the second uses a session.
-        for client in [client.clone(), client.clone().discover().await.unwrap()] {
-            let written = client.put_if(put_if_request(key("", "conditional"), "value", if_absent())).await;
-            assert!(written.is_err(), "node {id}: {written:?}");
-        }
-        let put = mks_at(&address, &["put", "conditional", "value", "--if-absent"]);
-        assert_ne!(put.status, 0, "node {id}: {put:?}");
-        assert_eq!(client.get_text("conditional").await.unwrap(), None, "node {id} has ignored the condition");
-    }
-}
-
 /// Asserts that the cluster creates a linearizable keyspace, and that each node checks conditions in it.
 async fn assert_conditions_work(cluster: &Cluster) {
     let create = ["keyspace", "create", STRONG, "--linearizable"];
@@ -119,17 +91,12 @@ async fn assert_conditions_work(cluster: &Cluster) {
     }
 }
 
-/// Asserts that the history of the upgraded node `id` sends the `old_nodes` only calls that they know. If they can't
-/// report their load at their `level`, the history must explain why it lacks them.
-async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64], level: u32) {
-    let lacking = if level < LOAD_LEVEL { old_nodes.len() } else { 0 };
+/// Asserts that the history of the upgraded node `id` sends the `old_nodes` only calls that they know.
+async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64]) {
     let malformed = |old: &u64| metric_sum(&cluster.node(*old).metrics(), "mks_malformed_inputs_total", &[]) as u64;
     let before: u64 = old_nodes.iter().map(malformed).sum();
-    let explains = async |cluster: &Cluster| {
-        let history = curl(&[&cluster.node(id).url("/v1/admin/history")]);
-        history.status == 200 && history.text().matches("it runs an older release").count() == lacking
-    };
-    cluster.eventually("the history names the nodes of the release", explains).await;
+    let answers = async |cluster: &Cluster| curl(&[&cluster.node(id).url("/v1/admin/history")]).status == 200;
+    cluster.eventually("the node has a history", answers).await;
     assert_eq!(old_nodes.iter().map(malformed).sum::<u64>(), before);
 }
 
@@ -157,8 +124,8 @@ async fn restart(cluster: &mut Cluster, id: u64) {
     cluster.wait_back(id).await;
 }
 
-/// Starts a cluster of the release, and fills it. Returns it with its level, and its answers to queries.
-async fn old_cluster(old: &Path) -> (Cluster, u32, Vec<Answer>) {
+/// Starts a cluster of the release, and fills it. Returns it with its answers to queries.
+async fn old_cluster(old: &Path) -> (Cluster, Vec<Answer>) {
     let mut cluster = Cluster::empty();
     for id in IDS {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
@@ -170,25 +137,19 @@ async fn old_cluster(old: &Path) -> (Cluster, u32, Vec<Answer>) {
     let (case, long) = (&Case { name: "upgrade", ..CASES[0] }, cluster.path("long"));
     case.wait_linked(&cluster).await;
     fs::write(&long, "a value of a file").unwrap();
-    let level = level(&cluster);
-    let (more, more_asked) = if level >= LINEARIZABLE_LEVEL { (FROM_LEVEL_5, ASKED_FROM_LEVEL_5) } else { ("", "") };
     let address = cluster.node(1).client_address().to_string();
-    perform(&address, &commands(&without_plugin(&format!("{FIRST}{more}{LAST}")), case, &long));
-    let mut asked = commands(&without_plugin(&format!("{ASKED}{more_asked}")), case, &long);
+    perform(&address, &commands(&without_plugin(&format!("{FIRST}{FROM_LEVEL_5}{LAST}")), case, &long));
+    let mut asked = commands(&without_plugin(&format!("{ASKED}{ASKED_FROM_LEVEL_5}")), case, &long);
     asked.retain(|command| command[0] != "keyspace");
     let answers = agreed(&cluster, &IDS, &asked).await;
-    (cluster, level, answers)
+    (cluster, answers)
 }
 
 async fn assert_upgrades(order: [u64; 3]) {
     let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
-    let (mut cluster, level, before) = old_cluster(&old).await;
-    println!("the release is at level {level}");
-    let mut increments = None;
-    if level >= LINEARIZABLE_LEVEL {
-        assert_conditions_work(&cluster).await;
-        increments = Some(Increments::start(&cluster, STRONG));
-    }
+    let (mut cluster, before) = old_cluster(&old).await;
+    assert_conditions_work(&cluster).await;
+    let increments = Increments::start(&cluster, STRONG);
     let clients: Vec<Client> = IDS.map(|id| cluster.node(id).client()).to_vec();
     let load = Load::start_with_failover(&clients, 2, Durability::Sync);
     let (workload, begun) = (LwwWorkload::start(&clients, 1, KEYS), Instant::now());
@@ -197,34 +158,23 @@ async fn assert_upgrades(order: [u64; 3]) {
         let (upgraded, old_nodes) = order.split_at(stage);
         if let Some(&id) = upgraded.last() {
             restart(&mut cluster, id).await;
-            assert_history_spares(&cluster, id, old_nodes, level).await;
+            assert_history_spares(&cluster, id, old_nodes).await;
             println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
         }
         load.writes(WRITES_PER_STAGE).await;
         workload.writes(WRITES_PER_STAGE).await;
         assert_nodes_serve(&cluster, &old, stage);
-        if let Some(&id) = upgraded.last().filter(|_| level >= QUERIES_LEVEL) {
+        if let Some(&id) = upgraded.last() {
             assert_eq!(versions(cluster.node(id), &format!("stage-{stage}-1"), 3), ["live value on 1 2 3"]);
         }
         wait_same_epoch(&cluster, &IDS).await;
-        match &increments {
-            Some(increments) => increments.go_on(&cluster).await,
-            None if old_nodes.is_empty() => assert_conditions_work(&cluster).await,
-            None => assert_conditions_are_refused(&cluster, old_nodes).await,
-        }
+        increments.go_on(&cluster).await;
         if old_nodes.is_empty() {
             everyday::assert_served(&cluster).await;
-        } else if level < TOUCH_LEVEL && stage == 1 {
-            everyday::assert_refused(&cluster, upgraded[0], true).await;
-            everyday::assert_refused(&cluster, old_nodes[0], false).await;
         }
-        if level >= BACKUP_LEVEL {
-            assert_backups_work(&cluster, &old, stage);
-        }
+        assert_backups_work(&cluster, &old, stage);
     }
-    if let Some(increments) = increments {
-        increments.assert_exact(&clients[0]).await;
-    }
+    increments.assert_exact(&clients[0]).await;
     let (report, history) = (load.stop().await, workload.stop().await);
     println!(
         "{} puts and {} writes of contested keys were acknowledged",
@@ -259,57 +209,28 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_founder_last_and_clients_no
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of a release: ./dev test-upgrade"]
-async fn a_cluster_of_a_release_is_upgraded_before_a_data_type_may_export_meaning() {
-    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
-    let component = &crate::plugin_laws::BUILT.as_ref().expect("this machine builds plugins").sampled;
-    let mut cluster = Cluster::empty();
-    cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
-    cluster.add(2, &NodeSetup::joiner(&[1]));
-    cluster.nodes().for_each(Node::start);
-    cluster.wait_ready();
-    let early = install(&cluster, 2, component);
-    if level(&cluster) < MEANING_LEVEL {
-        assert_eq!(refusal(&early).0, "NOT_UPGRADED");
-    } else {
-        done(&early);
-    }
-    restart(&mut cluster, 1).await;
-    cluster.eventually("the level has risen", async |cluster| level(cluster) >= MEANING_LEVEL).await;
-    done(&install(&cluster, 1, component));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the binary of a release: ./dev test-upgrade"]
-async fn a_cluster_of_a_release_is_upgraded_before_it_takes_parameters_validators_or_filters() {
+async fn a_cluster_of_a_release_is_upgraded_and_runs_the_validators_and_filters_of_a_newer_node() {
     let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
     let mut cluster = Cluster::empty();
     cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
     cluster.add(2, &NodeSetup::joiner(&[1]));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
-    let commands: [&[&str]; 5] = [
+    let commands: [&[&str]; 4] = [
         &["keyspace", "create", "a", "--resolver", "highest-field", "--param", "field=/version"],
         &["keyspace", "create", "b", "--validator", "json-schema", "--param", "schema=true"],
         &["list", "--where", "/state=open"],
         &["range", "k", "--where", "/state=open"],
-        &["watch", "k", "--where", "/state=open"],
     ];
     let through = |cluster: &Cluster, id, command: &[&str]| {
         let address = cluster.node(id).client_address().to_string();
         run_slow(mks_binary(), &[&["--addr", &address], command].concat())
     };
-    if level(&cluster) < INSPECTOR_LEVEL {
-        for (id, command) in [1, 2].into_iter().flat_map(|id| commands.map(|command| (id, command))) {
-            let refused = through(&cluster, id, command);
-            assert!(refused.status == 1 && refused.stderr.contains("release"), "{id}: {command:?}: {refused:?}");
-        }
-    } else {
-        // The node of the release must run the builds of these plugins that the upgraded node installs.
-        Documents::create(&cluster, 2, false).await.assert_served(&cluster, 1);
-    }
+    // The node of the release must run the builds of these plugins that the upgraded node installs.
+    Documents::create(&cluster, 2, false).await.assert_served(&cluster, 1);
     restart(&mut cluster, 1).await;
     crate::inspectors::wait_latest_level(&cluster).await;
-    for command in &commands[..4] {
+    for command in commands {
         let output = through(&cluster, 1, command);
         assert_eq!(output.status, 0, "{command:?}: {output:?}");
     }
@@ -336,7 +257,7 @@ async fn a_cluster_of_a_release_is_upgraded_on_bitcask_and_can_go_back_until_the
         cluster.wait_back(id).await;
         model.check(&cluster.node(1).client()).await;
         if id == 2 {
-            cluster.eventually("the level has risen", async |cluster| level(cluster) >= ENGINE_FORMAT_LEVEL).await;
+            crate::inspectors::wait_latest_level(&cluster).await;
         }
     }
     assert!(segments(&cluster.node(1).data_dir().join("store")).next().is_some(), "the files have the new format");
@@ -346,13 +267,9 @@ async fn a_cluster_of_a_release_is_upgraded_on_bitcask_and_can_go_back_until_the
 #[ignore = "needs the binary of a release: ./dev test-upgrade"]
 async fn a_cluster_of_a_release_is_upgraded_and_then_gets_a_second_region_under_load() {
     let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
-    let (mut cluster, old_level, before) = old_cluster(&old).await;
+    let (mut cluster, before) = old_cluster(&old).await;
     let load = Load::start_with_failover(&layout::clients(&cluster, &EU), 2, Durability::Sync);
     for upgraded in EU {
-        for id in EU.into_iter().filter(|_| old_level < REGIONS_LEVEL) {
-            let refused = layout::ask(&cluster, id, "region add eu");
-            assert!(refused.status == 1 && refused.stderr.contains("release"), "node {id}: {refused:?}");
-        }
         load.writes(WRITES_PER_STAGE).await;
         restart(&mut cluster, upgraded).await;
     }
@@ -380,11 +297,6 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
     cluster.add(regions::EU, &NodeSetup::founder(1)).set_binary(Some(&old));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
-    let old_level = level(&cluster);
-    if old_level < REGIONS_LEVEL {
-        println!("the release has none of these features");
-        return;
-    }
     regions::add_regions(&mut cluster, Some(&old)).await;
     let mut documents = Documents::create(&cluster, regions::EU, true).await;
     // The last restart reads what the new binary has stored at its own level.
@@ -396,44 +308,6 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
         wait_compiled(&cluster, id).await;
         regions::assert_regions(&cluster);
         IDS.into_iter().for_each(|id| documents.assert_served(&cluster, id));
-        if stage == 0 && old_level < DOCUMENTS_LEVEL {
-            IDS.into_iter().for_each(|id| documents.assert_waits_for_the_upgrade(&cluster, id));
-        }
     }
     assert_documents_are_values(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the binary of a release: ./dev test-upgrade"]
-async fn a_cluster_of_a_release_is_upgraded_before_deletes_erase_and_its_sets_get_the_new_build() {
-    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
-    let mut cluster = Cluster::empty();
-    cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
-    cluster.add(2, &NodeSetup::joiner(&[1]));
-    cluster.nodes().for_each(Node::start);
-    cluster.wait_ready();
-    if level(&cluster) >= ERASE_LEVEL {
-        println!("the release has both already");
-        return;
-    }
-    let [old_mks, new_mks] = [1, 2].map(|id| format!("mks --addr {}", cluster.node(id).client_address()));
-    succeeds(&cluster, &format!("{old_mks} keyspace create drafts --resolver longest"));
-    succeeds(&cluster, &format!("{old_mks} keyspace create tags --datatype or-set"));
-    wait_compiled(&cluster, 2).await;
-    succeeds(&cluster, "mks put note 'a long text' -k drafts; mks del note -k drafts; mks set add post red -k tags");
-    fails(&cluster, &format!("{new_mks} keyspace alter drafts --deletes erase"), "NOT_UPGRADED");
-
-    restart(&mut cluster, 1).await;
-    crate::inspectors::wait_latest_level(&cluster).await;
-    until_prints(&cluster, "mks epoch", "keyspace \"tags\" was altered").await;
-    assert_eq!(
-        succeeds(&cluster, "mks set add post green -k tags >/dev/null; mks set members post -k tags"),
-        "green\nred"
-    );
-    assert!(succeeds(&cluster, "mks del note -k drafts; mks get note -k drafts").ends_with("a long text"));
-    succeeds(
-        &cluster,
-        "mks keyspace alter drafts --deletes erase; mks del note -k drafts; mks put note short -k drafts",
-    );
-    assert_eq!(succeeds(&cluster, "mks get note -k drafts"), "short");
 }

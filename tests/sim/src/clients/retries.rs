@@ -47,9 +47,9 @@ impl PendingRequest {
     /// Whether any node recognizes a marked retry by its receipt, or refuses it as too late.
     fn has_receipt(&self, sim: &SimState) -> bool {
         let is_recent = self.events.iter().all(|at| sim.now_us < sim.history.events[*at].began + 60_000 * MS);
-        let may_be_late = self.is_upgraded && self.request.request_id.and_then(made_ms).is_some();
+        let may_be_late = self.request.request_id.and_then(made_ms).is_some();
         let workload = sim.plan.workload;
-        (workload.is_typed() || workload.is_causal() && self.is_upgraded) && (is_recent || may_be_late)
+        (workload.is_typed() || workload.is_causal()) && (is_recent || may_be_late)
     }
 
     /// Whether the first node can take a retry without a receipt. In a causal keyspace it must still remember the

@@ -10,9 +10,7 @@ use super::rules::MockRule;
 use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::workloads::Workload;
-use mks_logic::cluster::{
-    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceMode, RegionChange, State,
-};
+use mks_logic::cluster::{Addresses, BootIds, Copies, Entry, Keyspace, KeyspaceMode, RegionChange, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_logic::port::{ResolverHash, Role};
 use parking_lot::Mutex;
@@ -123,7 +121,7 @@ pub(crate) fn install_validator(state: &State, plugin: ResolverHash) -> Vec<Entr
 fn create(state: &mut State, plan: &Plan, keyspace: Keyspace) {
     let validator = if plan.has_documents() { SCHEMA_PLUGIN } else { VALIDATORS[0] };
     let has_validator = plan.has_documents() || plan.faults.has(Fault::Validator) && plan.seed.is_multiple_of(2);
-    let entries = if has_validator && state.level >= INSPECTOR_LEVEL {
+    let entries = if has_validator {
         [install_validator(state, validator), vec![Entry::CreateValidated { keyspace, validator }]].concat()
     } else {
         vec![Entry::CreateKeyspace { keyspace }]

@@ -59,6 +59,8 @@ pub enum MockPlugins {
     /// The conflict resolver wrongly keeps the earliest write instead of the latest. Used by one injected bug and by
     /// the shadow plugin.
     Wrong,
+    /// Healthy, but no data type trims its states. This is a deliberate bug.
+    Untrimmed,
 }
 
 impl MockPlugins {
@@ -94,8 +96,8 @@ impl Resolve for MockPlugins {
         };
         let all = 0..conflicts.len();
         match self {
-            Self::Healthy if resolver == KEEP_PLUGIN => Ok(all.map(|_| Verdict::KeepAll).collect()),
-            Self::Healthy | Self::Wrong => Ok(all.map(keep).collect()),
+            Self::Healthy | Self::Untrimmed if resolver == KEEP_PLUGIN => Ok(all.map(|_| Verdict::KeepAll).collect()),
+            Self::Healthy | Self::Untrimmed | Self::Wrong => Ok(all.map(keep).collect()),
             Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::BadIndex => Ok(all.map(|i| Verdict::Keep(conflicts.rows(i).len() as u32)).collect()),
@@ -119,8 +121,8 @@ impl Resolve for MockPlugins {
         }
         match self {
             Self::Wrong if resolver != UNION_PLUGIN => Ok(Merged::Kept(vec![0])),
-            Self::Healthy if resolver == JOIN_PLUGIN => Ok(joined(siblings)),
-            Self::Healthy | Self::Wrong => Ok(Merged::Value(siblings.values.concat().into())),
+            Self::Healthy | Self::Untrimmed if resolver == JOIN_PLUGIN => Ok(joined(siblings)),
+            Self::Healthy | Self::Untrimmed | Self::Wrong => Ok(Merged::Value(siblings.values.concat().into())),
             Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::BadIndex => Ok(Merged::Kept(vec![siblings.values.len() as u32])),
@@ -173,7 +175,7 @@ impl DataTypes for MockPlugins {
     }
 
     fn trims(&self, data_type: ResolverHash) -> bool {
-        first_version(data_type) == SET_PLUGIN
+        first_version(data_type) == SET_PLUGIN && !matches!(self, Self::Untrimmed)
     }
 
     fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {

@@ -147,7 +147,7 @@ impl World {
             clock: self.sim.clocks(node, now.wall_ms),
             mark: machine.mark(),
             sent_us: now.mono_us,
-            timing: if machine.level > 0 { timing } else { FrameTiming::default() },
+            timing,
         };
         if stream.connected && stream.cuts > 0 {
             stream.held.push((header, frame));

@@ -39,7 +39,7 @@ impl World {
             Some((node, ticket, mut request)) => {
                 let writes = !request.operation.reads();
                 request.sloppy |= writes && self.sim.plan.mutation == Some(Mutation::HintsCount);
-                request.session = self.sessions.token(client).filter(|_| self.sim.machine(node).level > 0);
+                request.session = self.sessions.token(client);
                 request.reach = self.mutated_reach(node, request.reach, !writes);
                 self.may_touch(&request);
                 self.may_filter(&request);

@@ -71,7 +71,7 @@ fn shrink_and_grow(world: &mut World) {
         world.propose(Entry::Change { request, seen: None });
         let (before_us, after_us) = (world.rng.between(MS, 100 * MS), world.rng.between(MS, 700 * MS));
         world.advance(before_us);
-        let node = world.sim.any_upgraded(&mut world.rng);
+        let node = world.sim.any_running(&mut world.rng);
         node.into_iter().for_each(|node| world.crash(node, false, 30 * MS));
         world.advance(after_us);
     };

@@ -176,7 +176,10 @@ impl World {
 
     /// The mock plugins that a node runs while no plugin fault is active.
     pub(crate) fn healthy_plugins(&self, id: NodeId) -> MockPlugins {
-        let wrong = self.sim.plan.mutation == Some(Mutation::WrongWinner) && id == NodeId(1);
-        if wrong { MockPlugins::Wrong } else { MockPlugins::Healthy }
+        match self.sim.plan.mutation {
+            Some(Mutation::WrongWinner) if id == NodeId(1) => MockPlugins::Wrong,
+            Some(Mutation::DeleteUntrimmed) => MockPlugins::Untrimmed,
+            _ => MockPlugins::Healthy,
+        }
     }
 }

@@ -1,20 +1,14 @@
 //! Decides whether the deletes of a keyspace erase. They do, unless its definition leaves them to the resolver.
 
-use mks::service::handle::Handle;
 use mks_format::fault::Fault;
-use mks_logic::cluster::{ERASE_LEVEL, Keyspace};
+use mks_logic::cluster::Keyspace;
 use mks_proto::v1::Deletes;
 
 /// Applies the field `deletes` of a definition to `keyspace`, which is new or was `present` so far. Where deletes
 /// always erase, it stores no setting.
 ///
 /// A keyspace whose resolver sees deletes stays so with another version of that resolver.
-pub(super) fn with_deletes(
-    handle: &Handle,
-    keyspace: Keyspace,
-    present: Option<&Keyspace>,
-    asked: i32,
-) -> Result<Keyspace, Fault> {
+pub(super) fn with_deletes(keyspace: Keyspace, present: Option<&Keyspace>, asked: i32) -> Result<Keyspace, Fault> {
     let always_erases = keyspace.typed() || keyspace.is_last_write_wins();
     let is_new_resolver = present.is_none_or(|present| present.plugin_name() != keyspace.plugin_name());
     let erases = match Deletes::try_from(asked) {
@@ -27,9 +21,5 @@ pub(super) fn with_deletes(
         Ok(Deletes::Resolve) => false,
         Err(_) => return Err(Fault::invalid(format!("deletes is {asked}, which this node does not know"))),
     };
-    if erases {
-        let state = handle.epoch_log.watch().borrow().clone();
-        handle.check_level(&state, ERASE_LEVEL, "whose deletes can erase (`--deletes resolve` needs none)")?;
-    }
     Ok(Keyspace { mode: keyspace.mode.with_erasing(erases), ..keyspace })
 }

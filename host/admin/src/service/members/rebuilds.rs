@@ -20,8 +20,6 @@ impl AdminService {
             Ok(RebuildAction::Cancel) => RebuildChange::Cancel { node },
             Err(_) => return Err(Fault::invalid(format!("this node does not know the action {action}"))),
         };
-        // A member of an earlier release could not decode the entry.
-        self.committed_state().check_can_rebuild()?;
         self.propose(sign(Entry::Rebuild { change })?).await?;
         Ok(RebuildNodeResponse { epoch: self.committed_state().epoch.0 })
     }

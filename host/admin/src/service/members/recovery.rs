@@ -51,8 +51,6 @@ impl AdminService {
         let (sign, NewIdentityRequest { cluster }) = signer_and_message(request);
         let original =
             u128::from_str_radix(&cluster, 16).map_err(|_| Fault::invalid("the id of a cluster has 32 hex digits"))?;
-        // A member of an earlier release could not decode the entry.
-        self.committed_state().check_can_change_identity()?;
         self.propose(sign(Entry::NewIdentity { original, cluster: random_id()? })?).await?;
         Ok(NewIdentityResponse { cluster: format!("{:032x}", self.committed_state().cluster) })
     }

@@ -5,7 +5,7 @@ use crate::service::AdminService;
 use crate::service::rights::signer_and_message;
 use mks::service::status;
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{Entry, REGIONS_LEVEL, Region, RegionChange, RegionDryRun, State};
+use mks_logic::cluster::{Entry, Region, RegionChange, RegionDryRun, State};
 use mks_logic::model::id::{Epoch, KeyspaceId, NodeId, RegionId};
 use mks_proto::v1::change_region_request::Change;
 use mks_proto::v1::{
@@ -75,7 +75,6 @@ impl AdminService {
 
     async fn planned_region(&self, change: &RegionChange) -> Result<RegionPlan, Fault> {
         let state = self.committed_state();
-        self.handle.check_level(&state, REGIONS_LEVEL, "that has regions")?;
         let dead = match change {
             RegionChange::Remove { name, dead: true } => state.regions.named(name),
             _ => None,

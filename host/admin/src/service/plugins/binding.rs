@@ -3,7 +3,7 @@
 use crate::backup;
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{PARAMETERS_LEVEL, Plugin, State};
+use mks_logic::cluster::{Plugin, State};
 use mks_logic::port::ResolverHash;
 use mks_sandbox::parameters::{self, Parameters};
 use std::collections::BTreeMap;
@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 /// Returns the component of the plugin `base`, with `parameters` instead of its own.
 pub(super) async fn bound_component(handle: &Handle, base: &str, parameters: &Parameters) -> Result<Vec<u8>, Fault> {
     let state = handle.epoch_log.watch().borrow().clone();
-    handle.check_level(&state, PARAMETERS_LEVEL, "that takes plugins with parameters")?;
     let component = match handle.plugins.builtins().unbound_plugins().find(|(name, ..)| *name == base) {
         Some((.., component)) => component.into(),
         None => backup::plugin(handle, installed_base(handle, &state, base)?).await?,

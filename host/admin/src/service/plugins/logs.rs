@@ -5,7 +5,6 @@ use crate::service::AdminService;
 use futures_util::future::join_all;
 use mks::security::{Action, Caller};
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::PLUGIN_LOGS_LEVEL;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{MissingPluginLog, PluginLogReport, PluginLogsResponse};
@@ -49,10 +48,6 @@ impl AdminService {
     async fn log_on(&self, node: NodeId, address: &str, plugin: ResolverHash) -> Result<PluginLogReport, String> {
         if node == self.handle.node {
             return Ok(self.handle.plugins.logs().report(node, plugin));
-        }
-        let level = self.handle.view.load().peers.iter().find(|peer| peer.node == node).and_then(|peer| peer.level);
-        if level.is_some_and(|level| level < PLUGIN_LOGS_LEVEL) {
-            return Err("it runs an older release".to_owned());
         }
         let report = self.handle.reports.plugin_log(address, plugin).await?;
         if report.node == node.0 { Ok(report) } else { Err(format!("its address leads to {}", NodeId(report.node))) }

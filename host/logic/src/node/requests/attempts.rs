@@ -2,7 +2,6 @@
 //!
 //! Once an attempt may have written, the request is noted, and [`Node::reply`] lets no error say that nothing was done.
 
-use crate::cluster::{PUT_RECEIPTS_LEVEL, RECEIPTS_LEVEL};
 use crate::coordinator::retry::LastAttempt;
 use crate::model::id::Key;
 use crate::node::{Node, Waiter};
@@ -28,8 +27,7 @@ impl Node {
 
     /// Whether any owner can find out if another one has applied the write.
     pub(crate) fn has_receipts(&self, request: &Request) -> bool {
-        let level = || if self.is_typed_write(request) { RECEIPTS_LEVEL } else { PUT_RECEIPTS_LEVEL };
-        request.request_id.is_some() && self.is_causal_write(request) && self.view.state.level >= level()
+        request.request_id.is_some() && self.is_causal_write(request)
     }
 
     /// Marks a causal write as a retry if this node knows an attempt of it that may have written.

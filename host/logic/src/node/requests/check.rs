@@ -1,12 +1,9 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, DOCUMENTS_LEVEL, Duty, Feature, INSPECTOR_LEVEL, KEPT_EXPIRY_LEVEL, Keyspace,
-    PURGE_LEVEL, TOUCH_LEVEL,
-};
+use crate::cluster::{Duty, Feature, Keyspace};
 use crate::model::context::Context;
-use crate::model::id::{Key, KeyspaceId, NodeId};
+use crate::model::id::{Key, KeyspaceId};
 use crate::node::Node;
 use crate::node::shared::clocks::{CheckedTime, ClockReading};
 use crate::port::Durability;
@@ -16,7 +13,6 @@ use crate::protocol::page::{ARGUMENT_BYTES_MAX, Show, Span};
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use alloc::format;
-use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Node {
@@ -46,10 +42,10 @@ impl Node {
             self.check_ordering(request, key, condition)?;
         }
         if condition.is_some() {
-            self.check_takes_condition(&request.operation)?;
+            check_takes_condition(&request.operation)?;
         }
         self.check_question(request)?;
-        self.check_kept_ttl(request)?;
+        check_kept_ttl(request)?;
         self.check_filter(request)?;
         check_reach(request)?;
         match &request.operation {
@@ -60,27 +56,13 @@ impl Node {
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, "the operation", operation),
             Operation::View { key, query } => self.check_typed(request, key, "the question", query),
-            Operation::PutState { key, state } => {
-                self.check_typed(request, key, "the value", state).and_then(|()| self.check_level(PURGE_LEVEL))
-            }
+            Operation::PutState { key, state } => self.check_typed(request, key, "the value", state),
             Operation::List(listing) if listing.limit == 0 => {
                 Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
             }
             Operation::List(listing) => self.check_span(request, &listing.span, listing.show),
             Operation::Watch(poll) => self.check_span(request, &poll.span, poll.show),
-            Operation::Pack(pack) => {
-                self.check_span(request, &pack.span, Show::Keys).and_then(|()| self.check_level(BACKUP_LEVEL))
-            }
-        }
-    }
-
-    fn check_takes_condition(&self, operation: &Operation) -> Result<(), OpError> {
-        match operation {
-            Operation::Put { .. } | Operation::Delete { .. } | Operation::Touch { .. } => Ok(()),
-            Operation::Apply { .. } => self.check_level(DOCUMENTS_LEVEL),
-            _ => Err(OpError::Invalid(
-                "only a put, a delete, a touch or an operation takes a condition; nothing was done".into(),
-            )),
+            Operation::Pack(pack) => self.check_span(request, &pack.span, Show::Keys),
         }
     }
 
@@ -129,7 +111,6 @@ impl Node {
             return Err(OpError::Invalid("only an operation of a data type takes a question; nothing was done".into()));
         };
         too_large("the question", question.len(), self.view.limits.value_bytes_max)?;
-        self.check_level(ANSWERS_LEVEL)?;
         self.require(key, Feature::Operation)?;
         let keyspace = self.view.keyspace(key.keyspace)?;
         if keyspace.is_linearizable() {
@@ -153,18 +134,7 @@ impl Node {
             return Err(OpError::Invalid("only a range, a scan or a watch takes a filter; nothing was done".into()));
         }
         too_large("the argument of the filter", filter.argument.len(), ARGUMENT_BYTES_MAX)?;
-        self.check_level(if filter.shows_refused { DOCUMENTS_LEVEL } else { INSPECTOR_LEVEL })?;
         self.view.state.check_inspector(filter.plugin).map_err(|error| OpError::Inspector { error })
-    }
-
-    fn check_kept_ttl(&self, request: &Request) -> Result<(), OpError> {
-        match request.operation {
-            _ if !request.keeps_ttl => Ok(()),
-            Operation::Put { .. } if request.sloppy => Err(not_sloppy("a put that keeps the lifetime")),
-            Operation::Put { .. } => self.check_level(TOUCH_LEVEL),
-            Operation::Apply { .. } => self.check_level(KEPT_EXPIRY_LEVEL),
-            _ => Err(OpError::Invalid("only a put or an operation can keep a lifetime; nothing was done".into())),
-        }
     }
 
     pub(super) fn check_touch(&self, request: &Request, key: &Key) -> Result<(), OpError> {
@@ -180,23 +150,7 @@ impl Node {
         if request.condition == Some(Condition::Absent) {
             return invalid("an absent key can't be touched", "leave out the condition `absent`");
         }
-        if request.sloppy {
-            return Err(not_sloppy("a touch"));
-        }
-        self.check_level(if self.is_crdt(key) { DOCUMENTS_LEVEL } else { TOUCH_LEVEL })
-    }
-
-    /// Checks that the cluster has reached a feature level, because the request stores data in a newer format.
-    fn check_level(&self, level: u32) -> Result<(), OpError> {
-        if self.view.state.level >= level {
-            return Ok(());
-        }
-        let living = self.view.state.members.keys().copied().filter(|node| self.view.state.has_living(*node));
-        let nodes: Vec<NodeId> = living.filter(|node| !self.view.supports(*node, level)).collect();
-        // The request needs a feature that the cluster has not enabled yet. If all members run a release that supports
-        // it, it will be enabled soon, so answer `Busy` to make the client retry.
-        let soon = OpError::Busy { operations: self.operations() as u64 };
-        Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
+        if request.sloppy { Err(not_sloppy("a touch")) } else { Ok(()) }
     }
 
     /// Rejects a condition outside a linearizable keyspace, and options that would weaken a linearizable write.
@@ -256,7 +210,7 @@ impl Node {
             self.require(key, Feature::Context)?;
         }
         if keyspace.typed() {
-            return self.check_level(PURGE_LEVEL);
+            return Ok(());
         }
         // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.origin.restores()))?;
@@ -269,8 +223,7 @@ impl Node {
         if ms.is_none_or(|ms| ms == 0) {
             return Ok(());
         }
-        self.require(key, Feature::Ttl)?;
-        if self.view.keyspace(key.keyspace)?.typed() { self.check_level(PURGE_LEVEL) } else { Ok(()) }
+        self.require(key, Feature::Ttl)
     }
 
     /// Rejects a feature that the kind of the key's keyspace lacks.
@@ -317,6 +270,24 @@ impl Node {
             ))),
             _ => Ok(()),
         }
+    }
+}
+
+fn check_takes_condition(operation: &Operation) -> Result<(), OpError> {
+    match operation {
+        Operation::Put { .. } | Operation::Delete { .. } | Operation::Touch { .. } | Operation::Apply { .. } => Ok(()),
+        _ => Err(OpError::Invalid(
+            "only a put, a delete, a touch or an operation takes a condition; nothing was done".into(),
+        )),
+    }
+}
+
+fn check_kept_ttl(request: &Request) -> Result<(), OpError> {
+    match request.operation {
+        _ if !request.keeps_ttl => Ok(()),
+        Operation::Put { .. } if request.sloppy => Err(not_sloppy("a put that keeps the lifetime")),
+        Operation::Put { .. } | Operation::Apply { .. } => Ok(()),
+        _ => Err(OpError::Invalid("only a put or an operation can keep a lifetime; nothing was done".into())),
     }
 }
 

@@ -32,10 +32,6 @@ impl Node {
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         let owners = self.view.owners(place, request.reach).read;
-        let level = request.level();
-        if level > 0 && owners.iter().all(|owner| self.view.is_below(*owner, level)) {
-            return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
-        }
         let delegate = match self.attempts.last(request.request_id).delegate().filter(|last| last.pinned.is_some()) {
             Some(last) if self.view.is_linked(last.owner) && !tried.contains(&last.owner) => last,
             Some(_) => return Err(self.unknown_outcome(&request)),
@@ -85,7 +81,7 @@ impl Node {
         let view = &self.view;
         let is_fit = |owner: &NodeId| {
             let is_connected = view.is_linked(*owner) && !view.is_away(now_us, *owner);
-            is_connected && !tried.contains(owner) && view.supports(*owner, request.level())
+            is_connected && !tried.contains(owner)
         };
         // Any other owner would have to rescan the watched keys, or would not recognize the retry.
         let earlier = match &request.operation {
@@ -157,10 +153,7 @@ impl Node {
         let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
             return impossible();
         };
-        let may_lack_receipt = !self.is_typed_write(request) && self.claims.are_put_receipts_new(step.now.mono_us);
-        if (request.operation.reads() || self.has_receipts(request) && !may_lack_receipt)
-            && tried.len() < FORWARD_ATTEMPTS_MAX
-        {
+        if (request.operation.reads() || self.has_receipts(request)) && tried.len() < FORWARD_ATTEMPTS_MAX {
             self.forward_to_next(step, tag, None);
         } else {
             self.finish(step, tag, Err(self.unknown_outcome(request)));

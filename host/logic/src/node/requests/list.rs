@@ -4,7 +4,6 @@ mod filter;
 mod confirm;
 
 use super::plugin::check_quarantine;
-use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, ListStep};
 use crate::coordinator::quorum::{QuorumOptions, Spread};
@@ -67,16 +66,10 @@ impl Node {
         let Readers { mut owners, needed, hedge_after_us, .. } = self.readers(now_us, listing.span.place(), options)?;
         // A page takes longer than a key, and its owners are asked in two steps.
         let reading_us = self.view.limits.hedge_after_ms * 1_000 * if listing.scans { SCAN_HEDGE_FACTOR } else { 1 };
-        let old: Vec<NodeId> =
-            owners.iter().copied().filter(|owner| self.view.is_below(*owner, QUERIES_LEVEL)).collect();
-        if owners.len() < usize::from(needed) + old.len() {
-            return Err(OpError::NotUpgraded { nodes: old });
-        }
-        // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
-        let mut skipped = old;
-        if let Show::Stored { owner: Some(only) } = listing.show {
-            skipped.extend(owners.iter().filter(|owner| **owner != only));
-        }
+        let skipped: Vec<NodeId> = match listing.show {
+            Show::Stored { owner: Some(only) } => owners.iter().copied().filter(|owner| *owner != only).collect(),
+            _ => Vec::new(),
+        };
         owners.sort_by_key(|owner| skipped.contains(owner));
         let (spread, _) = self.spread(&owners, &[], options.zones_min)?;
         let spread = Spread { regions: self.region_sets(listing.span.keyspace, options.reach, &owners), ..spread };

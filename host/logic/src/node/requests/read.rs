@@ -7,7 +7,7 @@ use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
-use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want};
 use smallvec::SmallVec;
 
 /// The interval between retries of a read with a session token. The read is retried while the owners return only
@@ -95,12 +95,7 @@ impl Node {
     /// Handles an owner's answer to a read.
     pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let expired_ms = self.view.time_passed(step.now).unix_ms();
-        let Some(Op { kind: OpKind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
-            // An owner on an older release treats a deduplication request as a plain read. Count its answer as
-            // "operation not applied".
-            self.dedup_answered(step, tag, owner, &WriteOutcome::DedupAnswer(None));
-            return;
-        };
+        let Some(Op { kind: OpKind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else { return };
         if *waiter == Waiter::Replied {
             self.found_late(step, tag, owner, outcome);
             return;

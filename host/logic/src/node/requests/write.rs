@@ -303,7 +303,6 @@ impl Node {
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: keeps_expiry(request, keyspace),
-            level: self.view.state.level,
             closed_at: restore.map(|restore| Hlc::from_ms(restore.since_ms)),
             ..Apply::new(action)
         }

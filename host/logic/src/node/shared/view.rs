@@ -4,7 +4,7 @@ use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::cluster::{CUT_OFF_LEVEL, Duty, Keyspace, NodeStatus, Owners, State, WITNESS_WAIT_MS};
+use crate::cluster::{Duty, Keyspace, NodeStatus, Owners, State, WITNESS_WAIT_MS};
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -89,10 +89,10 @@ impl NodeView {
 
     /// A neighbor links only with a process whose disk it has accepted. The wait lets all other witnesses answer.
     fn is_cut_off(&self) -> bool {
-        let State { regions, level, .. } = &*self.state;
+        let regions = &self.state.regions;
         let has_waited = self.started_us.is_some_and(|at_us| self.step_us >= at_us + WITNESS_WAIT_MS * 1_000);
         let mut neighbors = regions.members_of(regions.of(self.me)).filter(|node| self.state.has_living(*node));
-        has_waited && *level >= CUT_OFF_LEVEL && neighbors.any(|node| self.is_linked(node))
+        has_waited && neighbors.any(|node| self.is_linked(node))
     }
 
     /// The incarnation in the dots of this process.
@@ -119,11 +119,6 @@ impl NodeView {
     pub(crate) fn supports(&self, node: NodeId, level: u32) -> bool {
         let reports = |peer: &Peer| !peer.may_have_restarted && peer.level >= Some(level);
         level <= self.state.level || node == self.me || self.peers.get(&node).is_some_and(reports)
-    }
-
-    /// Whether a member has reported that its release does not support this feature level.
-    pub(crate) fn is_below(&self, node: NodeId, level: u32) -> bool {
-        self.level_of(node).is_some_and(|reported| reported < level)
     }
 
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {

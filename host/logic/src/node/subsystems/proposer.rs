@@ -19,7 +19,7 @@ use super::Subsystem;
 use super::acceptor::Acceptor;
 use super::hints::Hints;
 use super::tombstone_gc::TombstoneGc;
-use crate::cluster::{ATTEMPTS_LEVEL, RingDigest};
+use crate::cluster::RingDigest;
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::index::digest::key_hash;
@@ -418,7 +418,6 @@ impl Proposer {
             epoch,
             wall_ms: cx.view.time_passed(cx.now).unix_ms(),
             trail_writes_max: cx.view.limits.trail_writes_max,
-            records_attempts: cx.view.state.level >= ATTEMPTS_LEVEL,
             commands,
         };
         let key = round.key.clone();

@@ -179,7 +179,7 @@ fn a_dot_allocated_after_the_deadline_leaves_hints_for_the_other_owners() {
     assert_eq!(out.iter().filter(|effect| kept(effect)).count(), 2, "{out:?}");
     assert!(solo.is_quiet());
     // A retry continues the same write, with the same dot.
-    let out = solo.submit(asked);
+    let out = solo.retry_without_receipt(asked);
     assert_eq!(writes(&out).iter().map(|(_, counter, _)| *counter).collect::<Vec<_>>(), [40, 40]);
     assert_eq!(own_write(&out).1.dot.counter, 40);
 }

@@ -2,7 +2,6 @@
 //! `documents` covers linearizable ones.
 
 use super::inspectors::{cluster_with, validate};
-use crate::cluster::DOCUMENTS_LEVEL;
 use crate::model::id::Key;
 use crate::model::limits::Limits;
 use crate::node::test_cluster::TestCluster;
@@ -74,12 +73,4 @@ fn the_validator_judges_the_value_that_a_write_would_leave() {
     assert_eq!(get(&mut cluster), Some(("bad".into(), 0)));
     cluster.run(1, put("ok")).unwrap();
     cluster.run(1, operation()).unwrap();
-}
-
-#[test]
-fn a_touch_waits_for_the_level() {
-    let mut cluster = cluster();
-    cluster.state.level = DOCUMENTS_LEVEL - 1;
-    cluster.publish_state();
-    assert!(matches!(cluster.run(1, touch(1)), Err(OpError::NotUpgraded { .. } | OpError::Busy { .. })));
 }

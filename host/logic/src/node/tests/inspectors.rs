@@ -1,7 +1,7 @@
 //! Tests of validators and filters, on three nodes. The inspector is [`crate::testing::Prefixes`].
 
 use super::list::{all, note, write};
-use crate::cluster::{INSPECTOR_LEVEL, LEVEL, Plugin, Quarantine};
+use crate::cluster::{LEVEL, Plugin, Quarantine};
 use crate::model::id::{Epoch, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::node::test_cluster::TestCluster;
@@ -270,13 +270,4 @@ fn a_watch_tells_when_a_key_leaves_its_filter() {
     cluster.run(2, put(LWW, "b", "open")).unwrap();
     cluster.run(2, Request::new(Operation::Delete { key: note(LWW, "c") })).unwrap();
     assert_eq!(changes(&mut cluster), ["a out", "b=open", "c="]);
-}
-
-#[test]
-fn a_filter_waits_until_all_members_support_it() {
-    let mut cluster = cluster_with(&Limits::default());
-    cluster.state.level = INSPECTOR_LEVEL - 1;
-    cluster.publish_state();
-    let reply = cluster.run(1, filtered(Operation::List(all(LWW)), "ok"));
-    assert!(matches!(reply, Err(OpError::NotUpgraded { .. } | OpError::Busy { .. })), "{reply:?}");
 }

@@ -1,6 +1,6 @@
 //! Tests touches, and writes that keep a lifetime, in a cluster of three nodes.
 
-use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, TOUCH_LEVEL};
+use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL};
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -235,17 +235,6 @@ fn a_refusal_says_what_to_do_instead() {
     ] {
         let reply = cluster.run(1, request);
         assert!(matches!(&reply, Err(OpError::Invalid(text)) if text.contains(remedy)), "{reply:?}");
-    }
-}
-
-#[test]
-fn a_cluster_with_an_older_node_refuses_what_that_node_would_ignore() {
-    let mut cluster = TestCluster::new(&Limits::default());
-    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: TOUCH_LEVEL - 1 });
-    let apply = Request::new(Operation::Apply { key: key_in(TALLIES), operation: "a".into() });
-    let asking = Request { question: Some("".into()), ..apply };
-    for request in [touch(LWW, 1), Request { keeps_ttl: true, ..put(LWW, 1) }, asking, apply_keeping_ttl(TALLIES)] {
-        assert_eq!(cluster.run(1, request), Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }));
     }
 }
 

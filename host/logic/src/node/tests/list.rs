@@ -205,23 +205,6 @@ fn a_page_shows_siblings_like_a_get_or_a_view() {
 }
 
 #[test]
-fn a_range_that_needs_owners_of_an_old_release_fails_and_names_them() {
-    let mut cluster = TestCluster::new(&Limits::default());
-    let left = notes(&cluster);
-    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(3), level: 0 });
-    assert_eq!(names(&walk(&mut cluster, 1, all(LWW)).0), left, "two of three are enough");
-    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: 0 });
-    let nodes = vec![NodeId(2), NodeId(3)];
-    let Err(OpError::NotUpgraded { nodes: mut named }) = read_page(&mut cluster, 1, all(LWW)) else {
-        panic!("no refusal")
-    };
-    named.sort_unstable();
-    assert_eq!(named, nodes);
-    let text = OpError::NotUpgraded { nodes }.to_string();
-    assert!(text.contains("n2, n3 run a release that does not support") && text.contains("Upgrade n2, n3"), "{text}");
-}
-
-#[test]
 fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
     let mut cluster = TestCluster::new(&Limits::default());
     let item = Item {

@@ -1,7 +1,6 @@
 //! Tests of updates and read-only queries on CRDTs that plugins implement.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
-use crate::cluster::{PURGE_LEVEL, State};
 use crate::model::context::Context;
 use crate::model::id::{Incarnation, Key, NodeId};
 use crate::model::record::Record;
@@ -14,7 +13,7 @@ use crate::protocol::job::{ApplyAction, Job, Outcome, PluginInput, PluginOutput,
 use crate::protocol::message::{Message, ReadOutcome, Refused, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
-use crate::testing::{TALLIES, done, formed, key, non_owner, version};
+use crate::testing::{TALLIES, done, formed, key, version};
 use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);
@@ -154,25 +153,6 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
 }
 
 #[test]
-fn a_non_owner_forwards_a_retry_only_to_the_owner_of_the_first_attempt() {
-    let state = formed(5, (3, 2, 2));
-    let mut solo = Solo::member(non_owner(&state, &tally()).0, &state);
-    let out = solo.submit(Request { deadline_ms: Some(100), ..apply("a") });
-    let (owner, message) = sends(&out).remove(0);
-    let known = state.members[&owner].incarnation;
-    assert!(matches!(message, Message::Forward { incarnation, .. } if incarnation == known), "{message:?}");
-    let out = solo.after(200);
-    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))));
-    let out = solo.submit(apply("a"));
-    assert_eq!(sends(&out)[0].0, owner);
-    let refused = "it does not own the partition".into();
-    let out = solo.receive(owner, Message::Forwarded { tag: tag(&out), reply: Err(OpError::NoDot { refused }) });
-    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "it may have been applied: {out:?}");
-    solo.link(owner, false);
-    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { .. })), "no other owner is tried");
-}
-
-#[test]
 fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
     let mut solo = solo();
     let forward = |incarnation| Message::Forward {
@@ -269,24 +249,5 @@ fn plain_requests_and_data_type_requests_each_need_their_kind_of_keyspace() {
     for (operation, hint) in typed.into_iter().map(|o| (o, "mks apply")).chain(plain.map(|o| (o, "--datatype"))) {
         let Err(OpError::Invalid(text)) = solo.refusal(Request::new(operation)) else { panic!("it must be refused") };
         assert!(text.contains(hint), "{text}");
-    }
-}
-
-#[test]
-fn deletes_lifetimes_and_imports_of_data_types_wait_until_all_members_can_read_them() {
-    let requests = [
-        Request::new(Operation::Delete { key: tally() }),
-        Request::new(Operation::PutState { key: tally(), state: "7/7/7 x".into() }),
-        Request { ttl_ms: Some(1_000), ..apply("a") },
-    ];
-    let mut solo = solo();
-    solo.feed(Input::Supports { peer: N2, level: PURGE_LEVEL });
-    for request in &requests {
-        assert_eq!(solo.refusal(request.clone()), Err(OpError::NotUpgraded { nodes: vec![N3] }));
-    }
-    solo.set_state(&State { level: PURGE_LEVEL, ..formed(3, (3, 2, 2)) });
-    for request in requests {
-        let out = solo.submit(request);
-        assert_eq!(reply(&out), None, "the quorum read has begun");
     }
 }

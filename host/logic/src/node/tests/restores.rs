@@ -2,7 +2,7 @@
 
 use super::backups::{cluster, put, run};
 use crate::backup::{Attempt, KeyRestore, Progress, Restored, Undo};
-use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceMode, LEVEL, RestoreMode, UNDO_LEVEL};
+use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceMode, RestoreMode};
 use crate::coordinator::retry::uuid_v7;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
@@ -251,23 +251,16 @@ fn an_undo_never_deletes() {
 }
 
 #[test]
-fn a_later_undo_completes_the_siblings_of_an_interrupted_one_or_says_that_an_older_level_cannot_tell() {
+fn a_later_undo_completes_the_siblings_of_an_interrupted_one() {
     let (cart, siblings) = (Key { keyspace: CARTS, ..key("k") }, ["a", "b", "c"].map(Some));
-    for (level, steps, expected, count) in [
-        (LEVEL, 2, Restored::Written, 3),
-        (LEVEL, 4, Restored::Unchanged, 3),
-        (UNDO_LEVEL, 2, Restored::Partial, 1),
-        (UNDO_LEVEL, 3, Restored::Written, 3),
-    ] {
+    for (steps, expected) in [(2, Restored::Written), (4, Restored::Unchanged)] {
         let mut cluster = cluster(&Limits::default());
-        cluster.state.level = level;
-        cluster.publish_state();
         let outcomes = [steps, 9].map(|steps| {
             let progress =
                 begin(&cluster, &cart, &siblings, Some(Undo { mode: RestoreMode::Missing, is_dry_run: false }));
             outcome(&advance(&mut cluster, progress, steps))
         });
-        assert_eq!((outcomes[1], values(&mut cluster, &cart).len()), (Some(expected), count));
+        assert_eq!((outcomes[1], values(&mut cluster, &cart).len()), (Some(expected), 3));
     }
 }
 

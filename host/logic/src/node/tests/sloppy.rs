@@ -2,7 +2,7 @@
 
 use super::solo::{Solo, reply, sends, tag};
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{MEMORY_FULL_LEVEL, MemberState, RingDigest, State};
+use crate::cluster::{MemberState, RingDigest, State};
 use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
@@ -246,20 +246,6 @@ fn a_failed_store_on_a_fallback_node_is_a_refusal_not_a_dropped_hint() {
     let refused = WriteOutcome::Refused(Refused::DiskFull);
     assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
     assert_eq!((solo.node.hints().count(), solo.node.stats().hints_dropped), (0, [0; 5]));
-}
-
-#[test]
-fn a_lack_of_memory_is_reported_as_a_full_disk_while_a_member_may_run_an_earlier_release() {
-    for (level, reported) in [(MEMORY_FULL_LEVEL - 1, Refused::DiskFull), (MEMORY_FULL_LEVEL, Refused::MemoryFull)] {
-        let (state, [owner, _, _], [x, y]) = five();
-        let mut solo = Solo::member(x.0, &State { level, ..state });
-        let (tag, superseded, durability) = (Tag(7), Context::default(), Durability::Sync);
-        let (key, version, ring_digest) = (key("k"), version(), RingDigest::default());
-        let out = solo.receive(y, Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability });
-        let out = solo.feed(done(hint_job(&out).job, Outcome::Hinted(HintOutcome::Refused(Refused::MemoryFull))));
-        let refused = WriteOutcome::Refused(reported);
-        assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
-    }
 }
 
 #[test]

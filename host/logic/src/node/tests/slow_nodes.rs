@@ -102,7 +102,7 @@ fn a_node_reads_a_key_that_it_does_not_own_from_the_fastest_owners() {
 }
 
 #[test]
-fn a_stalled_owner_hands_over_a_causal_put_and_its_retries() {
+fn a_stalled_owner_hands_over_a_causal_put_until_its_disk_recovers() {
     let mut solo = measured([1, 100]);
     stall_disk(&mut solo);
     assert_eq!(asked(&solo.submit(causal_put(1))), [2]);
@@ -110,10 +110,7 @@ fn a_stalled_owner_hands_over_a_causal_put_and_its_retries() {
         measure(&mut solo, [(NodeId(2), 100), (NodeId(3), 1)]);
         solo.feed(Input::DiskDelay(DiskDelay::default()));
     }
-    assert_eq!(asked(&solo.submit(causal_put(1))), [2], "only that owner knows the request id");
     own_write(&solo.submit(causal_put(2)));
-    solo.link(NodeId(2), false);
-    assert!(matches!(solo.refusal(causal_put(1)), Err(OpError::Timeout { .. })), "it must not be written twice");
 }
 
 #[test]
@@ -125,7 +122,7 @@ fn a_stalled_owner_keeps_a_put_that_it_has_begun() {
 }
 
 #[test]
-fn a_stalled_owner_refuses_a_forwarded_causal_put_unless_it_may_be_retried() {
+fn a_stalled_owner_refuses_a_forwarded_causal_put() {
     let mut solo = measured([1, 1]);
     stall_disk(&mut solo);
     let forward = |request: Request| Message::Forward {
@@ -134,9 +131,10 @@ fn a_stalled_owner_refuses_a_forwarded_causal_put_unless_it_may_be_retried() {
         remaining_ms: 9,
         incarnation: Incarnation(0),
     };
-    own_write(&solo.receive(NodeId(2), forward(causal_put(1))));
-    let sent = sends(&solo.receive(NodeId(2), forward(Request { request_id: None, ..causal_put(2) })));
-    assert!(matches!(sent[..], [(_, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{sent:?}");
+    for request in [causal_put(1), Request { request_id: None, ..causal_put(2) }] {
+        let sent = sends(&solo.receive(NodeId(2), forward(request)));
+        assert!(matches!(sent[..], [(_, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{sent:?}");
+    }
 }
 
 #[test]

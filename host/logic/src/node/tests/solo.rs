@@ -31,6 +31,17 @@ pub(super) struct Solo {
 }
 
 impl Solo {
+    /// Submits the retry of a causal write, and answers for all owners that they have no receipt of it.
+    pub(super) fn retry_without_receipt(&mut self, request: Request) -> Vec<Effect> {
+        let (asked, none) = (self.submit(request), WriteOutcome::DedupAnswer(None));
+        let mut out = self.feed(done(own_write(&asked).0, Outcome::Written(none.clone())));
+        for (owner, message) in sends(&asked) {
+            let Message::Dedup { tag, .. } = message else { panic!("{message:?} is no search for a receipt") };
+            out.extend(self.receive(owner, Message::Written { tag, outcome: none.clone() }));
+        }
+        out
+    }
+
     /// Creates a node that has no cluster state yet. Both its node id and its boot id are `me`.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
         let (boot_id, gossip) = (u128::from(me), GossipSettings::default());

@@ -47,8 +47,6 @@ pub struct Draft {
     pub wall_ms: u64,
     /// The most first attempts that the key's trail lists.
     pub trail_writes_max: usize,
-    /// Whether the trail may tell attempts apart, which needs [`crate::cluster::ATTEMPTS_LEVEL`].
-    pub records_attempts: bool,
     /// At most [`Self::COMMANDS_MAX`] requests.
     pub commands: Vec<Command>,
 }

@@ -86,8 +86,6 @@ pub struct Apply {
     pub wall_ms: u64,
     /// Whether an existing value keeps its expiry.
     pub keeps_expiry: bool,
-    /// The cluster's feature level, which decides what the new version's lineage may hold.
-    pub level: u32,
     /// When a restore has closed the keyspace. All its attempts share this cutoff and this birth. So an attempt that
     /// has failed, and spreads later, removes no operation that followed the restore, and outlives no delete.
     pub closed_at: Option<Hlc>,
@@ -107,7 +105,6 @@ impl Apply {
             connection: 0,
             wall_ms: 0,
             keeps_expiry: false,
-            level: 0,
             closed_at: None,
             until: None,
         }

@@ -1,6 +1,6 @@
 use super::*;
 use crate::model::id::Epoch;
-use crate::model::record::{FORMAT_ATTEMPTS, FORMAT_TRAIL, Record};
+use crate::model::record::Record;
 use crate::model::trail::ANSWER_BYTES_MAX;
 use crate::model::trail::TRAIL_MAX;
 use crate::protocol::message::Purged;
@@ -23,7 +23,6 @@ impl History {
             epoch: Epoch(1),
             wall_ms: NOW_MS,
             trail_writes_max: TRAIL_MAX,
-            records_attempts: true,
             commands: Vec::new(),
         })
     }
@@ -150,17 +149,6 @@ fn a_delayed_first_attempt_is_not_applied_after_its_take_over_or_its_retry() {
         history.overflow(attempt);
         assert_eq!(history.run(put(1, None)), Decided::Forgotten);
     }
-}
-
-#[test]
-fn a_record_keeps_the_earlier_format_until_all_members_are_upgraded() {
-    let format = |records_attempts| {
-        let mut history = History::new();
-        history.0.records_attempts = records_attempts;
-        let arrival = Arrival { id_ms: Some(NOW_MS + 5), ..history.arrival(Attempt::Retried) };
-        Record::of(history.round([Command { arrival, ..put(1, None) }]).version).encode()[0]
-    };
-    assert_eq!([false, true].map(format), [FORMAT_TRAIL, FORMAT_ATTEMPTS]);
 }
 
 #[test]

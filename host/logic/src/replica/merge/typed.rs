@@ -2,7 +2,6 @@
 
 use super::Ports;
 use super::working_copy::WorkingCopy;
-use crate::cluster::{DOCUMENTS_LEVEL, PURGE_LEVEL, TRIM_LEVEL};
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
@@ -37,7 +36,7 @@ struct CurrentValue {
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// When the content was last changed. Zero while earlier releases can't read that in a record.
+    /// When the content was last changed.
     changed: Hlc,
     /// The cutoff with which this write deletes or replaces the value.
     cutoff_all: Hlc,
@@ -54,22 +53,19 @@ impl CurrentValue {
         let living = lineage::living_states(versions, apply.wall_ms);
         let births = living.iter().filter_map(|state| cutoffs.birth(state));
         let now = job.version.written.max(cutoffs.expired);
-        // As a cutoff, an expiry would also remove the states that another node has renewed. But earlier releases need
-        // it to change the actor.
-        let spares_renewed = apply.level >= TRIM_LEVEL;
-        let cutoff = if spares_renewed { cutoffs.deleted } else { cutoffs.expired };
+        // As a cutoff, an expiry would also remove the states that another node has renewed.
+        let cutoff = cutoffs.deleted;
         let mut expired_by = versions.iter().map(|version| version.lineage.expired_by).max().unwrap_or_default();
-        if spares_renewed && cutoffs.expired > cutoffs.deleted {
+        if cutoffs.expired > cutoffs.deleted {
             expired_by = now.max(expired_by.next());
         }
-        let first_birth = if apply.level >= PURGE_LEVEL || cutoff > Hlc::ZERO { now } else { Hlc::ZERO };
-        let born = births.clone().min().unwrap_or(first_birth);
-        let trims = cutoffs.trims && cutoff == cutoffs.deleted && cutoff > Hlc::ZERO;
+        let born = births.clone().min().unwrap_or(now);
+        let trims = cutoffs.trims && cutoff > Hlc::ZERO;
         let changed = living.iter().map(Version::changed).max();
         Self {
             states: States::of(&living),
             lineage: Lineage { born, cutoff, trims, expired_by, ..Lineage::NONE },
-            changed: changed.filter(|_| apply.level >= DOCUMENTS_LEVEL).unwrap_or_default(),
+            changed: changed.unwrap_or_default(),
             expires_ms: lineage::expires_ms(living.iter()),
             cutoff_all: births.map(Hlc::next).fold(now, Hlc::max),
         }
@@ -209,7 +205,7 @@ impl WorkingCopy {
         collector: &mut ShadowCollector<'_>,
     ) -> Result<NewContent, TypeError> {
         let plugin = self.policy.resolver;
-        let trims = || apply.level >= TRIM_LEVEL && ports.types.trims(plugin);
+        let trims = || ports.types.trims(plugin);
         // Joining a state with itself forces the plugin to decode it.
         let validated = |state: &Bytes| {
             ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {

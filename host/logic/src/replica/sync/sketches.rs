@@ -86,7 +86,7 @@ impl Hashes {
     }
 
     /// Lists the records in the `differing` slices, as far as they fit into `space` bytes.
-    fn list(&self, section: Section, bits: u8, differing: impl Iterator<Item = u16>, space: usize) -> List {
+    fn list(&self, section: Section, bits: u8, differing: impl Iterator<Item = u16>) -> List {
         let mut list = List { section, bits, slices: Vec::new(), prints: Vec::new(), more: false };
         let mut by_slice: BTreeMap<u16, Vec<u64>> = differing.map(|slice| (slice, Vec::new())).collect();
         for (key_hash, print) in &self.pairs {
@@ -97,10 +97,6 @@ impl Hashes {
             }
         }
         for (slice, prints) in by_slice {
-            if list.bytes() >= space && !list.slices.is_empty() {
-                list.more = true;
-                break;
-            }
             list.slices.push(slice);
             list.prints.extend(prints);
         }
@@ -131,18 +127,13 @@ impl Sketches {
     }
 }
 
-pub(super) fn sketch(
-    scan: RangeScan<'_>,
-    sections: &[Section],
-    bytes_max: usize,
-    splits: bool,
-) -> Result<Found, StoreError> {
+pub(super) fn sketch(scan: RangeScan<'_>, sections: &[Section], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut sketches, mut rest) = (Sketches::default(), Vec::new());
     for section in sections {
         let (mut open, mut hashes) = (section.clone(), Hashes::default());
         if !sketches.is_full(bytes_max) {
             scan.section(section, &[], |seen| {
-                if splits && hashes.amount().reaches(Amount::of_section(bytes_max)) {
+                if hashes.amount().reaches(Amount::of_section(bytes_max)) {
                     let full;
                     (full, open) = hashes.split(&open);
                     sketches.add(full, &core::mem::take(&mut hashes));
@@ -159,12 +150,7 @@ pub(super) fn sketch(
     Ok(Found::Sketches { sketches: sketches.done, rest, read_bytes: sketches.read.bytes })
 }
 
-pub(super) fn list(
-    scan: RangeScan<'_>,
-    sketches: &[Sketch],
-    bytes_max: usize,
-    splits: bool,
-) -> Result<Found, StoreError> {
+pub(super) fn list(scan: RangeScan<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut lists, mut covered) = (Vec::new(), 0);
     let (mut bytes, mut read) = (0, Amount::default());
     for Sketch { section, bits, digests } in sketches {
@@ -176,7 +162,7 @@ pub(super) fn list(
         }
         let (mut hashes, mut is_cut) = (Hashes::default(), false);
         scan.section(section, &[], |seen| {
-            is_cut = splits && hashes.amount().reaches(Amount::of_section(bytes_max).times(LARGER));
+            is_cut = hashes.amount().reaches(Amount::of_section(bytes_max).times(LARGER));
             if is_cut {
                 return ControlFlow::Break(());
             }
@@ -188,8 +174,7 @@ pub(super) fn list(
         let slices = (0u16..).zip(hashes.digests(*bits).into_iter().zip(digests));
         let differing = slices.filter(|(_, (mine, theirs))| is_cut || mine != *theirs).map(|(slice, _)| slice);
         let section = if is_cut { hashes.split(section).0 } else { section.clone() };
-        let space = if splits { usize::MAX } else { bytes_max.saturating_sub(bytes) };
-        let list = hashes.list(section, *bits, differing, space);
+        let list = hashes.list(section, *bits, differing);
         if !list.slices.is_empty() {
             bytes += list.bytes();
             lists.push(list);

@@ -58,15 +58,11 @@ fn merge(disk: &Disk, records: Vec<(Key, Record)>) {
 
 /// Computes the peer's answer to a request.
 fn answer(disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> SyncAnswer {
-    answer_if_splitting(false, disk, ask, plugin_hash, bytes_max)
-}
-
-fn answer_if_splitting(splits: bool, disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> SyncAnswer {
     let found = |work: &Work| found(disk.ports(&FakeResolver::Work), work, bytes_max);
     let (work, mine) = match ask.clone() {
         SyncAsk::Root { plugin: theirs, .. } if theirs != plugin_hash => return SyncAnswer::Drift,
         SyncAsk::Root { range, root, .. } => (Work::Digests(range), root),
-        SyncAsk::Sketches { range, nonce, sketches } => (Work::List { range, nonce, sketches, splits }, 0),
+        SyncAsk::Sketches { range, nonce, sketches } => (Work::List { range, nonce, sketches }, 0),
         SyncAsk::Pull { range, buckets, after } => (Work::Page { range, buckets, after, whole: false }, 0),
         SyncAsk::Repair { range, nonce, records, wants, after } => {
             let sent = records.iter().map(|(key, record)| (key.clone(), record.digest())).collect();
@@ -126,7 +122,7 @@ fn drive(
                     return None;
                 }
                 assert!(ask.bytes() < 3 * bytes_max.max(MESSAGE_BYTES), "{} bytes", ask.bytes());
-                let answer = answer_if_splitting(session.splits, b, &ask, PLUGIN_HASH, bytes_max);
+                let answer = answer(b, &ask, PLUGIN_HASH, bytes_max);
                 assert!(answer.bytes() < 3 * bytes_max.max(MESSAGE_BYTES), "{} bytes", answer.bytes());
                 session.answered(&ask, answer)
             }

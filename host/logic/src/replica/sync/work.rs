@@ -24,12 +24,8 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
         Work::Digests(range) => Ok(Found::Digests(ports.digests.bucket_digests(*range))),
-        Work::Sketch { range, nonce, sections, splits } => {
-            sketch(scan(range, *nonce, false), sections, bytes_max, *splits)
-        }
-        Work::List { range, nonce, sketches, splits } => {
-            list(scan(range, *nonce, moves(range)), sketches, bytes_max, *splits)
-        }
+        Work::Sketch { range, nonce, sections } => sketch(scan(range, *nonce, false), sections, bytes_max),
+        Work::List { range, nonce, sketches } => list(scan(range, *nonce, moves(range)), sketches, bytes_max),
         Work::Differ { range, nonce, lists, after } => {
             find_differences(scan(range, *nonce, false), lists, after.as_ref(), bytes_max)
         }

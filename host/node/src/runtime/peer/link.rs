@@ -98,7 +98,7 @@ struct Sender {
     size: OutboxSize,
     main: Queue,
     bulk: Queue,
-    /// Whether the connected peer accepts a bulk stream. Older releases get all messages in order on the main stream.
+    /// Whether the link is connected, so that its bulk stream can take messages.
     accepts_bulk: AtomicBool,
     needs_bulk: Notify,
     echo: Mutex<Echo>,
@@ -260,15 +260,14 @@ impl Sender {
         let bulk = self.bulk.restart(&self.size).await;
         let request = channel.signed(Arc::clone(self).frames(main, StreamKind::Main));
         let mut response = channel.client.stream(request).await?;
-        let accepts_bulk = response.metadata().contains_key(BULK_HEADER);
-        self.accepts_bulk.store(accepts_bulk, Ordering::Relaxed);
+        self.accepts_bulk.store(true, Ordering::Relaxed);
         tracing::info!(%peer, "connected to another node");
         if self.parts.events.send(Event::Link { peer, up: true }).await.is_err() {
             return Ok(());
         }
         let ended = tokio::select! {
             ended = response.get_mut().message() => ended.map(drop),
-            ended = self.serve_bulk(bulk), if accepts_bulk => ended,
+            ended = self.serve_bulk(bulk) => ended,
         };
         self.accepts_bulk.store(false, Ordering::Relaxed);
         tracing::info!(%peer, "lost the connection to another node");

@@ -4,16 +4,13 @@
 //! MAC of the challenge. The MAC is valid only on that connection, which prevents replay attacks. Only TLS stops an
 //! attacker who modifies traffic.
 //!
-//! Nodes of the first release use a constant MAC instead. For compatibility, newer nodes also send and accept that MAC
-//! until the cluster's protocol version reaches [`ACCESS_LEVEL`].
-//!
 //! Each call also shows the history of the caller's disk, so that a witness can refuse an old copy of a data directory.
 
 use crate::security::{Connection, Security};
 use blake3::Hash;
 use mks_epoch_log::marks::{self, Marks, OldCopy};
 use mks_format::keys::ClusterKeys;
-use mks_logic::cluster::{ACCESS_LEVEL, DiskHistory, Refusal, Removed, State};
+use mks_logic::cluster::{DiskHistory, Refusal, Removed, State};
 use mks_logic::model::id::NodeId;
 use mks_tls::Name;
 use std::sync::Arc;
@@ -22,16 +19,13 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 const FROM: &str = "mks-node";
 /// The header that names a call's intended receiver by node id. An address is not enough, because addresses can be
-/// reassigned to other nodes. The first release of mks neither sends nor checks this header.
+/// reassigned to other nodes.
 const TO: &str = "mks-to";
-/// The header in which nodes that run the first release of mks send a constant MAC. The MAC proves that the caller has
-/// the cluster key.
-const PROOF: &str = "mks-proof";
 /// The header that carries a connection's authentication challenge. The caller leaves the header empty at first. The
 /// server rejects that call and returns a challenge. The caller then includes the challenge in later calls.
 const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
-/// The header with the caller's [`DiskHistory`]. Earlier releases neither send nor check it.
+/// The header with the caller's [`DiskHistory`].
 const DISK: &str = "mks-disk-bin";
 /// The header with which a witness refuses an old copy of a data directory. It has the id of the witness.
 const WITNESS: &str = "mks-witness";
@@ -50,8 +44,7 @@ pub struct Trust {
     pub marks: Arc<Marks>,
 }
 
-/// Computes the MAC that answers an authentication challenge. For an empty challenge, the result is the constant MAC
-/// that the first release of mks uses.
+/// Computes the MAC that answers an authentication challenge.
 fn mac(key: &[u8; 32], from: NodeId, challenge: &str) -> Hash {
     blake3::Hasher::new_keyed(key).update(&from.0.to_be_bytes()).update(challenge.as_bytes()).finalize()
 }
@@ -106,10 +99,6 @@ impl Trust {
         Self { to: Some(node), ..self.clone() }
     }
 
-    fn has_old_members(&self) -> bool {
-        self.security.state().level < ACCESS_LEVEL
-    }
-
     /// Signs an outgoing call. `challenge` is empty until the other node has sent one.
     pub(super) fn sign(&self, metadata: &mut MetadataMap, challenge: &str) {
         metadata.insert(FROM, MetadataValue::from(self.me.0));
@@ -122,9 +111,6 @@ impl Trust {
         put(metadata, CHALLENGE, challenge);
         if !challenge.is_empty() {
             put(metadata, RESPONSE, &mac(&self.keys.own, self.me, challenge).to_hex());
-        }
-        if self.has_old_members() {
-            put(metadata, PROOF, &mac(&self.keys.own, self.me, "").to_hex());
         }
     }
 
@@ -149,7 +135,7 @@ impl Trust {
     }
 
     /// Refuses an authenticated call if its process runs on an old copy of a data directory, or on one that a recovery
-    /// has given up. Returns the boot id of that process, unless it runs an earlier release.
+    /// has given up. Returns the boot id of that process, if it shows its disk.
     pub(super) fn check_disk(&self, from: NodeId, metadata: &MetadataMap) -> Result<Option<u128>, Status> {
         let Some(history) = shown_history(metadata) else { return Ok(None) };
         if self.security.state().has_given_up(from, history.directory) {
@@ -190,19 +176,10 @@ impl Trust {
                 return Err(format!("the certificate of {from} is revoked. Issue a new one with `mks cert node`"));
             }
         }
-        let proves = |name, challenge| {
-            // Parse the received MAC as a `blake3::Hash`, because that type compares in constant time.
-            let given = text(metadata, name).and_then(|hex| Hash::from_hex(hex).ok());
-            self.keys.accepted().any(|key| Some(mac(key, from, challenge)) == given)
-        };
-        if proves(RESPONSE, connection.challenge()) {
-            return Ok(from);
-        }
-        match (proves(PROOF, ""), self.has_old_members()) {
-            (true, true) => Ok(from),
-            (true, false) => Err(format!("{from} runs an older release; start it with that of the other members")),
-            (false, _) => Err(WRONG_KEY.to_owned()),
-        }
+        // Parse the received MAC as a `blake3::Hash`, because that type compares in constant time.
+        let given = text(metadata, RESPONSE).and_then(|hex| Hash::from_hex(hex).ok());
+        let has_key = self.keys.accepted().any(|key| Some(mac(key, from, connection.challenge())) == given);
+        if has_key { Ok(from) } else { Err(WRONG_KEY.to_owned()) }
     }
 }
 
@@ -212,8 +189,8 @@ mod tests {
     use mks_tls::{Certificate, KeyId, Port};
     use tokio::sync::watch;
 
-    fn upgraded(node: u64) -> Trust {
-        let (trust, mut state) = (Trust::of_test(node), State { level: ACCESS_LEVEL, ..State::default() });
+    fn trust(node: u64) -> Trust {
+        let (trust, mut state) = (Trust::of_test(node), State::default());
         state.access.revoked.insert(13);
         trust.security.follow(watch::channel(Arc::new(state)).1);
         trust
@@ -231,44 +208,31 @@ mod tests {
 
     #[test]
     fn a_response_is_bound_to_its_connection_sender_receiver_and_key() {
-        let (caller, called) = (upgraded(1).to(NodeId(2)), upgraded(2));
+        let (caller, called) = (trust(1).to(NodeId(2)), trust(2));
         let (first, second) = (connection(&called), connection(&called));
         let refusal = called.check(&first, &signed(&caller, "")).unwrap_err();
         let recorded = signed(&caller, challenge_of(&refusal).unwrap());
         assert_eq!(called.check(&first, &recorded).ok(), Some(NodeId(1)));
-        assert_eq!(text(&recorded, PROOF), None);
         assert!(called.check(&second, &recorded).is_err());
         for (connection, name, value) in [(&second, CHALLENGE, second.challenge()), (&first, FROM, "3")] {
             let mut changed = recorded.clone();
             put(&mut changed, name, value);
             assert!(called.check(connection, &changed).is_err(), "{name}");
         }
-        assert!(upgraded(3).check(&first, &recorded).unwrap_err().message().contains("this is n3"));
+        assert!(trust(3).check(&first, &recorded).unwrap_err().message().contains("this is n3"));
         assert!(Trust::new(NodeId(2), &[8; 32].into(), Security::of_test(2)).check(&first, &recorded).is_err());
     }
 
     #[test]
-    fn the_first_releases_proof_is_accepted_until_all_members_are_upgraded() {
-        let key = blake3::derive_key("my-key-store 1 peer stream proof", &[7; 32]);
-        let mut old = MetadataMap::new();
-        put(&mut old, FROM, "1");
-        put(&mut old, PROOF, &blake3::keyed_hash(&key, &1u64.to_be_bytes()).to_hex());
-        assert_eq!(text(&signed(&Trust::of_test(1), ""), PROOF), text(&old, PROOF));
-        let (before, after) = (Trust::of_test(2), upgraded(2));
-        assert!(before.check(&connection(&before), &old).is_ok());
-        assert!(after.check(&connection(&after), &old).unwrap_err().message().contains("older release"));
-    }
-
-    #[test]
     fn over_tls_a_caller_also_needs_its_own_valid_certificate() {
-        let called = upgraded(2);
+        let called = trust(2);
         let check = |name, key| {
             let mut connection = connection(&called);
             let (name, key, common_name) = (Some(name), KeyId(key), String::new());
             connection.is_tls = true;
             connection.certificate =
                 Some(Certificate { name, common_name, key, hosts: Vec::new(), not_before_s: 0, not_after_s: 0 });
-            called.authenticate(&connection, &signed(&upgraded(1), connection.challenge()))
+            called.authenticate(&connection, &signed(&trust(1), connection.challenge()))
         };
         assert_eq!(check(Name::Node(1), 1), Ok(NodeId(1)));
         assert!(check(Name::Node(3), 1).unwrap_err().contains("certificate of node 3"));

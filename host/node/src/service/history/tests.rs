@@ -7,7 +7,7 @@ use mks_proto::v1::{AbsentPeer, NodeLoad};
 
 /// The start of each test, in Unix seconds.
 const START: u64 = 1_800_000_000;
-const FIRST: Member = Member { node: NodeId(1), is_down: false, is_older: false };
+const FIRST: Member = Member { node: NodeId(1), is_down: false };
 const UP: [Member; 2] = [FIRST, Member { node: NodeId(2), ..FIRST }];
 const SECOND_DOWN: [Member; 2] = [UP[0], Member { is_down: true, ..UP[1] }];
 

@@ -20,8 +20,6 @@ pub struct Member {
     pub node: NodeId,
     /// Whether the member does not answer gossip.
     pub is_down: bool,
-    /// Whether the member runs a release without a history.
-    pub is_older: bool,
 }
 
 /// One second of the cluster.
@@ -114,7 +112,6 @@ impl Timeline {
     fn current(&self, now_ms: u64, member: Member) -> Result<&ReportingMember, &str> {
         match self.sources.get(&member.node) {
             _ if member.is_down => Err("it is down"),
-            _ if member.is_older => Err("it runs an older release, which keeps no history"),
             Some(source) if source.until * 1_000 + LATE_MS >= now_ms => Ok(source),
             Some(ReportingMember { failure: Some(failure), .. }) => Err(failure),
             Some(source) if source.until > 0 => Err("its statistics are late"),

@@ -74,7 +74,7 @@ fn keyspaces(handle: &Handle, state: &State) -> Vec<Sample> {
     for (id, keyspace) in &state.keyspaces {
         let Some(estimate) = usage.keyspaces.get(id) else { continue };
         let Totals { keys, live_bytes, dead_bytes, .. } = estimate.node;
-        let is_purged = handle.probes.known_reason(state, keyspace.purge_rule()).is_none();
+        let is_purged = handle.probes.known_reason(keyspace.purge_rule()).is_none();
         let reclaimable = if is_purged { dead_bytes } else { 0 };
         let is_low = estimate.is_lower_bound || usage.has_missed_data;
         let of_keyspace = [

@@ -4,9 +4,7 @@ use super::quorums;
 use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
 use crate::service::history::{Fetch, Member, Reading};
-use crate::service::view::PeerView;
 use futures_util::future::join_all;
-use mks_logic::cluster::LOAD_LEVEL;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreStats;
 use mks_os::clock::cpu_time;
@@ -80,8 +78,7 @@ fn members(handle: &Handle) -> Vec<Member> {
     let view = handle.view.load();
     let member = |&node: &NodeId| {
         let peer = view.peers.iter().find(|peer| peer.node == node);
-        let is_older = peer.and_then(|peer| peer.level).is_some_and(|level| level < LOAD_LEVEL);
-        Member { node, is_down: peer.is_some_and(|peer| !peer.alive), is_older }
+        Member { node, is_down: peer.is_some_and(|peer| !peer.alive) }
     };
     handle.state.load().members.keys().map(member).collect()
 }
@@ -97,8 +94,7 @@ fn fetch_reports(handle: &Handle, age: Duration) -> Vec<JoinHandle<()>> {
     let state = handle.state.load();
     let view = handle.view.load();
     let mut awaited = Vec::new();
-    let answers = |peer: &&PeerView| peer.is_reachable() && peer.level >= Some(LOAD_LEVEL);
-    for peer in view.peers.iter().filter(answers).filter(|peer| state.has_living(peer.node)) {
+    for peer in view.peers.iter().filter(|peer| peer.is_reachable() && state.has_living(peer.node)) {
         let Some(member) = state.members.get(&peer.node) else { continue };
         let Some(Fetch { request, has_failed }) = handle.history.begin_fetch(peer.node, age) else { continue };
         let history = Arc::clone(&handle.history);

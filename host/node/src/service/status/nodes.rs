@@ -3,7 +3,7 @@
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::{MemberState, REBUILD_LEVEL, Region, State};
+use mks_logic::cluster::{MemberState, Region, State};
 use mks_logic::model::id::NodeId;
 
 /// The command that shows whether NTP synchronizes the clock.
@@ -51,7 +51,7 @@ fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: Option
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
     let new_disk = format!("If it has a new disk: mks node rebuild {lost}, and start it");
-    let new_disk = (state.level >= REBUILD_LEVEL && !state.rebuilds.requested.contains(&node)).then_some(new_disk);
+    let new_disk = (!state.rebuilds.requested.contains(&node)).then_some(new_disk);
     let Some(fresh) = fresh else {
         let steps =
             [format!("If it is lost for good: mks node leave {lost} --dead")].into_iter().chain(new_disk).collect();

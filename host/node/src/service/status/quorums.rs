@@ -4,7 +4,7 @@ use super::regions::{failure_causes, lacks_majority, reachable_members};
 use crate::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::{Copies, REVERT_LEVEL, State};
+use mks_logic::cluster::{Copies, State};
 use mks_logic::coordinator::availability::Availability;
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::protocol::error::OpError;
@@ -87,7 +87,7 @@ fn failing_partitions(outages: &BTreeMap<KeyspaceId, BTreeSet<PartitionId>>) -> 
 
 /// The step that takes back the running change of a keyspace's N, R or W.
 fn take_back_step(state: &State, id: KeyspaceId) -> Option<String> {
-    let can_return = state.level >= REVERT_LEVEL && state.change.as_ref()?.closing.is_none();
+    let can_return = state.change.as_ref()?.closing.is_none();
     let (Copies { n, r, w }, _) = state.copies(id).filter(|(now, next)| can_return && now != next)?;
     let name = &state.keyspaces.get(&id)?.name;
     Some(format!("Or undo the change in progress: mks keyspace alter {name} --n {n} --r {r} --w {w}"))

@@ -4,7 +4,7 @@ use super::gauge;
 use crate::observe::metrics::Sample;
 use crate::service::handle::Handle;
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::{CUT_OFF_LEVEL, MemberState, Region, State};
+use mks_logic::cluster::{MemberState, Region, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::RegionHints;
@@ -89,13 +89,8 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
         warnings.extend(cut_regions(handle, state).into_iter().map(|region| cut_warning(state, region)));
     }
     if is_ready && awaits_admission(handle) {
-        let effect = match state.level < CUT_OFF_LEVEL {
-            true => "it forwards writes to other owners in its region; do not restart those owners",
-            false => "it serves reads and writes of its region, but no watches",
-        };
-        let text = format!(
-            "this node has started while no majority of the voters is reachable. Until the epoch log admits it, {effect}"
-        );
+        let text = "this node has started while no majority of the voters is reachable. Until the epoch log admits it, it \
+                    serves reads and writes of its region, but no watches";
         warnings.push(Code::NotAdmitted.warn(text, LIST));
     }
     warnings

@@ -4,10 +4,8 @@
 //! - After recovery, every running member has confirmed each drop. A missing confirmation would block the name's reuse.
 
 use crate::clients::operators::{TEMP_KEYSPACE, is_temp_write};
-use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::{Phase, SimState};
-use mks_logic::cluster::HELD_NAMES_LEVEL;
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::operation::Operation;
@@ -18,8 +16,6 @@ pub(crate) struct ReusedNames {
     /// The writes that must fail, each with the id of the keyspace that it targets. That keyspace was dropped, and its
     /// name has been reused.
     misdirected: BTreeMap<Ticket, KeyspaceId>,
-    /// The first keyspace that was not dropped before the cluster began to hold names.
-    first_held: Option<KeyspaceId>,
 }
 
 impl Invariant for ReusedNames {
@@ -30,15 +26,11 @@ impl Invariant for ReusedNames {
     fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
         let state = &sim.log.state;
         let latest = state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
-        if state.level >= HELD_NAMES_LEVEL {
-            self.first_held.get_or_insert(latest.unwrap_or(KeyspaceId(state.keyspace_next)));
-        }
         if let Input::Client { ticket, request } = input
             && let Operation::Put { key, .. } = &request.operation
             && is_temp_write(*ticket)
             && state.has_living(node)
             && latest.is_some_and(|id| id > key.keyspace)
-            && !sim.excuses(Excuse::OlderRelease, self.first_held.is_none_or(|first| key.keyspace < first))
         {
             sim.count_checks(1);
             self.misdirected.insert(*ticket, key.keyspace);

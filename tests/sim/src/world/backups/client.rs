@@ -11,7 +11,7 @@ use crate::sim_state::Phase;
 use crate::world::World;
 use crate::world::event::Event;
 use mks_logic::backup::{IndexEntry, RecordId, Run, RunPatch, Step, plan, record_digest};
-use mks_logic::cluster::{BACKUP_LEVEL, LEVEL};
+use mks_logic::cluster::LEVEL;
 use mks_logic::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -140,7 +140,7 @@ impl World {
 
     /// Sends the next request for one keyspace in one partition.
     pub(crate) fn send_pack(&mut self, place: KeyspacePartition) {
-        let Some(node) = self.sim.any_upgraded(&mut self.backups.rng) else {
+        let Some(node) = self.sim.any_running(&mut self.backups.rng) else {
             return self.schedule(10 * MS, Event::Pack(place));
         };
         let operation = Operation::Pack(Box::new(self.backups.slices[&place].pack.clone()));
@@ -303,9 +303,6 @@ impl World {
             if self.sim.now_us > until {
                 let text = format!("the backup does not complete: {:?}", self.backups.slices);
                 return self.violate(backups::NAME, text);
-            }
-            if self.sim.log.state.level < BACKUP_LEVEL {
-                self.upgrade();
             }
             self.advance(200 * MS);
         }

@@ -246,7 +246,7 @@ impl Restore {
                 Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) if self.is_undo => "keys undone",
                 Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) => "keys written",
                 Ok(Restored::Absent) => "keys absent",
-                Ok(Restored::Kept | Restored::Partial) => "keys kept",
+                Ok(Restored::Kept) => "keys kept",
                 Ok(Restored::Overruled) => "keys overruled",
                 Err(_) => "keys begun again",
             };

@@ -104,7 +104,7 @@ impl TargetCluster {
 
     /// Picks a running node.
     pub(super) fn node(&mut self) -> Option<NodeId> {
-        self.world.sim.any_upgraded(&mut self.rng)
+        self.world.sim.any_running(&mut self.rng)
     }
 
     pub(super) fn wall_ms(&self, node: NodeId) -> u64 {

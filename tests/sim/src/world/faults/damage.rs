@@ -8,7 +8,7 @@ use crate::mutation::Mutation;
 use crate::plan::PARTITION_BITS;
 use crate::world::World;
 use bytes::Bytes;
-use mks_logic::cluster::{REBUILD_LEVEL, State};
+use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use mks_logic::salvage::{Condition, Salvage};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ impl World {
     /// Damages the store of `id`, as `number` selects, and replaces it by its salvage.
     pub(crate) fn damage(&mut self, id: NodeId, lasts: u64, number: u64) {
         let state = &self.sim.log.state;
-        if state.level < REBUILD_LEVEL || !state.has_living(id) || self.sim.machine(id).gone || self.sim.w_min < 2 {
+        if !state.has_living(id) || self.sim.machine(id).gone || self.sim.w_min < 2 {
             return;
         }
         let all: BTreeSet<Bytes> = self.sim.keys.iter().map(|key| key.engine_key(PARTITION_BITS).into()).collect();

@@ -2,7 +2,6 @@
 
 use crate::mutation::Mutation;
 use crate::world::World;
-use mks_logic::cluster::TRIM_LEVEL;
 use mks_logic::model::erasure;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version};
@@ -22,8 +21,8 @@ impl World {
             Some(Mutation::OldDeleteErases) if version.is_tombstone() && !job.policy.erases => {
                 version.lineage = erasure::lineage_of_write(version.written.ms(), Hlc::ZERO);
             }
-            Some(Mutation::DeleteUntrimmed | Mutation::ExpiryCutsOff) => {
-                job.apply.iter_mut().for_each(|apply| apply.level = TRIM_LEVEL - 1)
+            Some(Mutation::ExpiryCutsOff) if version.lineage.expired_by > version.lineage.cutoff => {
+                version.lineage = Lineage { cutoff: version.lineage.expired_by, trims: false, ..version.lineage };
             }
             _ => {}
         }

@@ -9,7 +9,7 @@ use crate::mocks::log::{self, KEYSPACE, NEIGHBOUR};
 use crate::mutation::Mutation;
 use crate::world::World;
 use crate::world::event::{Event, FaultEnd};
-use mks_logic::cluster::{Entry, INSPECTOR_LEVEL, State};
+use mks_logic::cluster::{Entry, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -26,9 +26,6 @@ impl World {
     /// Takes one random step of the operator. Its entries commit at once, because an alteration is refused if another
     /// epoch has begun meanwhile. Nodes still hear of them late.
     pub(crate) fn change_validator(&mut self, node: NodeId, lasts: u64, number: u64) {
-        if self.sim.log.state.level < INSPECTOR_LEVEL {
-            return;
-        }
         let plugin = VALIDATORS[(number >> 40) as usize % VALIDATORS.len()];
         let is_neighbour = self.sim.plan.neighbour && number >> 50 & 1 == 1;
         match (number >> 32) % 10 {

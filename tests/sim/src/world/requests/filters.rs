@@ -11,7 +11,6 @@ use crate::mocks::inspectors::{FILTER_PLUGIN, REPLACED};
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::world::World;
-use mks_logic::cluster::INSPECTOR_LEVEL;
 use mks_logic::model::id::{Key, NodeId, RegionId};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
@@ -58,7 +57,7 @@ impl World {
         let Some(divisor) = sim.plan.filter else { return };
         let mut rng = Rng::new(sim.plan.seed, part::INSPECTORS + (self.clients.sent << 32));
         let key = &sim.keys[rng.below(sim.keys.len() as u64) as usize];
-        let Some((listing, node)) = lists::generate(&mut rng, key).zip(sim.any_upgraded(&mut rng)) else { return };
+        let Some((listing, node)) = lists::generate(&mut rng, key).zip(sim.any_running(&mut rng)) else { return };
         let request = Request {
             quorum: sim.plan.full_read_quorum(),
             deadline_ms: beside.deadline_ms,
@@ -104,10 +103,6 @@ impl World {
         Ok(())
     }
 
-    fn can_compare_scans(&self) -> bool {
-        self.sim.log.state.level >= INSPECTOR_LEVEL && self.violation.is_none()
-    }
-
     /// Checks the `copy` of `span` that a filtered watch has fed, once that watch has caught up.
     pub(super) fn check_filtered_copy(
         &mut self,
@@ -118,7 +113,7 @@ impl World {
         caught_up_us: TimeUs,
     ) {
         let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
-        if verdict.is_ok() && self.can_compare_scans() {
+        if verdict.is_ok() && self.violation.is_none() {
             verdict = self.compare_copy(node, span, &filters::contents(copy), excused);
         }
         verdict.unwrap_or_else(|text| self.violate(filters::NAME, text));
@@ -148,7 +143,7 @@ impl World {
 
     /// Compares filtered scans with full scans that the client filters.
     pub(crate) fn compare_filtered_scans(&mut self, nodes: &[NodeId]) {
-        let Some(divisor) = self.sim.plan.filter.filter(|_| self.can_compare_scans()) else { return };
+        let Some(divisor) = self.sim.plan.filter.filter(|_| self.violation.is_none()) else { return };
         let places: BTreeSet<_> =
             self.sim.keys.iter().map(|key| (key.place(PARTITION_BITS).partition, key.keyspace)).collect();
         for ((partition, keyspace), node) in places.into_iter().take(PARTITIONS_COMPARED).zip(nodes) {

@@ -63,19 +63,9 @@ impl World {
         }
     }
 
-    /// Returns true if a message of a range read, scan or watch must be dropped, because the receiver's release is too
-    /// old to decode it.
-    ///
-    /// Also injects the bug [`Mutation::ScanOldOwner`]: the sender answers a scan from its own disk instead of
-    /// forwarding it.
+    /// Injects the bug [`Mutation::ScanOldOwner`]: the sender answers a scan from its own disk instead of forwarding
+    /// it. Returns true if it has done so.
     pub(crate) fn intercept_list(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
-        let forwards = |message: &Message| match message {
-            Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),
-            _ => false,
-        };
-        if self.sim.machine(to).level == 0 {
-            return matches!(message, Message::List { .. } | Message::Listed { .. }) || forwards(message);
-        }
         let (Message::Forward { tag, request, .. }, Some(Mutation::ScanOldOwner)) = (message, self.sim.plan.mutation)
         else {
             return false;

@@ -114,7 +114,7 @@ impl World {
                 }
             }
         }
-        let Some(node) = sim.any_upgraded(rng) else { return };
+        let Some(node) = sim.any_running(rng) else { return };
         let any = &sim.keys[rng.below(sim.keys.len() as u64) as usize];
         let key = pending.request.operation.key().filter(|_| rng.chance(50)).unwrap_or(any).clone();
         let promised = session.seen(&key).or_else(|| session.durable.get(&key).copied()).unwrap_or_default();

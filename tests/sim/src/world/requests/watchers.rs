@@ -12,7 +12,6 @@ use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::world::World;
 use crate::world::event::Event;
-use mks_logic::cluster::INSPECTOR_LEVEL;
 use mks_logic::coordinator::subscription::{Notice, Subscription};
 use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::model::version::Version;
@@ -169,7 +168,7 @@ impl World {
         watcher.partitions[index].sent_us = self.sim.now_us;
         let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
         let request = Request { filter: watcher.divisor.map(filter), ..request };
-        let Some(drawn) = self.sim.any_upgraded(&mut watcher.rng) else { return };
+        let Some(drawn) = self.sim.any_running(&mut watcher.rng) else { return };
         // In another region a watch follows other owners and may begin again, so a client seldom travels.
         let sim = &self.sim;
         let is_far = |last: &NodeId| sim.plan.region_of(*last) != sim.plan.region_of(drawn);
@@ -214,9 +213,8 @@ impl World {
     /// Checks each watching client's local copy of its keys as if it were the result of a scan. First waits for the
     /// replicas to converge and the clients to catch up.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
-        let refuses_filters = self.sim.plan.filter.is_some() && self.sim.log.state.level < INSPECTOR_LEVEL;
-        if self.watchers.is_empty() || refuses_filters || self.sim.present().any(|machine| machine.level == 0) {
-            return self.watchers.clear();
+        if self.watchers.is_empty() {
+            return;
         }
         self.repair_all(nodes);
         let begun_us = self.sim.now_us;

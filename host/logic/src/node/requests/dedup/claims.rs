@@ -1,6 +1,6 @@
 //! What a node keeps in memory to deduplicate retries: claims, absent members, and its own pauses.
 
-use crate::cluster::{PUT_RECEIPTS_LEVEL, RingDigest, State};
+use crate::cluster::{RingDigest, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::model::time::{Hlc, MonoUs};
@@ -51,8 +51,6 @@ pub(crate) struct Claims {
     receipts_since: Option<MonoUs>,
     /// When this process has started, and for how many milliseconds its machine had been running then.
     machine_age: (MonoUs, u64),
-    /// When this process has seen the cluster reach [`PUT_RECEIPTS_LEVEL`].
-    upgraded_us: Option<MonoUs>,
 }
 
 impl Claims {
@@ -74,7 +72,6 @@ impl Claims {
             linked: 0,
             receipts_since: None,
             machine_age: (0, machine_age_ms),
-            upgraded_us: None,
         }
     }
 
@@ -95,11 +92,6 @@ impl Claims {
             self.evicted = self.evicted.max(self.latest.remove(&oldest).map_or(Hlc::ZERO, |(claim, _)| claim));
         }
         Ok(())
-    }
-
-    /// Whether an owner may have taken a put before it knew that puts leave receipts.
-    pub(crate) fn are_put_receipts_new(&self, now_us: MonoUs) -> bool {
-        self.upgraded_us.is_some_and(|since_us| now_us < since_us + KEPT_MS * 1_000)
     }
 
     /// Whether this replica may still apply an attempt of an operation. False once a later attempt has fenced it off.
@@ -127,9 +119,6 @@ impl Node {
         if starts && let Some(rebuild) = self.view.state.rebuilds.latest.get(&self.view.me) {
             let is_recent = !rebuild.waits.is_empty() || now_ms.abs_diff(rebuild.receipts_lost_ms) <= 2 * KEPT_MS;
             self.claims.receipts_since = (rebuild.receipts_lost_ms != 0 && is_recent).then_some(now.mono_us);
-        }
-        if !starts && before.level < PUT_RECEIPTS_LEVEL && self.view.state.level >= PUT_RECEIPTS_LEVEL {
-            self.claims.upgraded_us = Some(now.mono_us);
         }
         let State { epoch, changes, .. } = *self.view.state;
         let digest = self.view.ring_digests.of(epoch);
@@ -179,8 +168,7 @@ impl Node {
             return outcome;
         }
         let Claims { receipts_since, machine_age: (started, age_ms), .. } = self.claims;
-        let may_have_lost_power =
-            self.view.incarnation != Incarnation(1) && self.view.state.level >= PUT_RECEIPTS_LEVEL;
+        let may_have_lost_power = self.view.incarnation != Incarnation(1);
         let machine_age_ms = may_have_lost_power.then(|| age_ms.saturating_add((now - started) / 1_000));
         match (receipts_since.map(|since| (now - since) / 1_000), machine_age_ms) {
             (Some(known_ms @ ..KEPT_MS), _) => WriteOutcome::DedupUnknown { known_ms, has_synced: false },

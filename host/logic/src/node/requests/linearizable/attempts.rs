@@ -3,7 +3,6 @@
 //! The first node notes when a client's first attempt arrives. That time travels with every copy that nodes make.
 //! [`crate::model::trail::Forgotten`] compares it with the writes that the key no longer lists.
 
-use crate::cluster::ATTEMPTS_LEVEL;
 use crate::coordinator::retry::{plausible_made_ms, uuid_v7};
 use crate::model::trail::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS};
 use crate::node::shared::clocks::CheckedTime;
@@ -31,13 +30,9 @@ impl Node {
     pub(super) fn arrival_of(&self, request: &Request, now: CheckedTime) -> Arrival {
         let now_ms = now.unix_ms();
         let skew_ms = self.view.limits.clock_offset_max_ms;
-        let mut at_ms = request.first_arrived_ms.unwrap_or(now_ms);
+        let at_ms = request.first_arrived_ms.unwrap_or(now_ms);
         let id_ms = request.request_id.and_then(|id| plausible_made_ms(id, at_ms));
         let is_old = id_ms.is_some_and(|id_ms| at_ms.saturating_sub(id_ms) >= CLIENT_CLOCK_ERROR_MS);
-        if self.view.state.level < ATTEMPTS_LEVEL {
-            // A coordinator of an earlier release records the time in the id, or else that of its own clock.
-            at_ms = id_ms.unwrap_or(at_ms.saturating_sub(if request.retried { 2 * skew_ms } else { 0 }));
-        }
         let is_delayed = now_ms.saturating_sub(at_ms) >= DELAYED_MS.max(2 * skew_ms);
         let attempt = match (request.retried, request.first_arrived_ms) {
             _ if is_old => Attempt::Retried,
@@ -47,8 +42,7 @@ impl Node {
             (false, _) => Attempt::First,
         };
         // The first node had no checked clock. Its take-over of this write may be any retry that the key has forgotten.
-        let is_untimed =
-            attempt == Attempt::First && request.first_arrived_ms.is_none() && self.view.state.level >= ATTEMPTS_LEVEL;
+        let is_untimed = attempt == Attempt::First && request.first_arrived_ms.is_none();
         Arrival { attempt, at_ms, id_ms: id_ms.or(is_untimed.then_some(ANY_AGE_MS)) }
     }
 }

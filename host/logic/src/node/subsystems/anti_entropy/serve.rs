@@ -1,7 +1,7 @@
 //! Serves the anti-entropy requests of other owners. This node keeps no state between two requests.
 
 use super::{AntiEntropy, SyncNeighbors};
-use crate::cluster::{RingDigest, SECTIONS_LEVEL};
+use crate::cluster::RingDigest;
 use crate::index::digest::{Age, root};
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::node::shared::context::NodeContext;
@@ -67,9 +67,7 @@ impl AntiEntropy {
         let own = cx.serial.tag();
         let (root, work) = match ask {
             SyncAsk::Root { range, root, .. } => (root, Work::Digests(range)),
-            SyncAsk::Sketches { range, nonce, sketches } => {
-                (0, Work::List { range, nonce, sketches, splits: cx.view.state.level >= SECTIONS_LEVEL })
-            }
+            SyncAsk::Sketches { range, nonce, sketches } => (0, Work::List { range, nonce, sketches }),
             SyncAsk::Pull { range, buckets, after } => {
                 let whole = range.age == Age::Any;
                 (0, Work::Page { range, buckets, after, whole })

@@ -2,7 +2,7 @@
 
 use super::window::{Exchange, long_round_trip_us};
 use super::{AntiEntropy, Comparison, RemainingWork, SyncNeighbors, WaitingFor, lacks_plugin};
-use crate::cluster::{SECTIONS_LEVEL, Tables};
+use crate::cluster::Tables;
 use crate::index::digest::{Age, Range};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::impossible::impossible;
@@ -85,8 +85,7 @@ impl AntiEntropy {
         let bits = cx.view.state.partition_bits;
         let (session, turn) = Session::new(range, plugins_hash, nonce, cx.view.limits.sync_steps_max, bits);
         let session = if self.has_recent_write(cx, pair.0) { session.beside_writes() } else { session };
-        let splits = cx.view.state.level >= SECTIONS_LEVEL;
-        let session = if splits { session.splitting(self.interrupted.get(&pair).cloned()) } else { session };
+        let session = session.resuming(self.interrupted.get(&pair).cloned());
         let session = match purpose {
             Some(SyncPurpose::HandOver(_)) => session.push_only(),
             Some(SyncPurpose::Fetch) => session.copying(copy),

@@ -515,7 +515,6 @@ fn a_damaged_record_on_a_non_owner_is_removed_when_scrub_finds_it() {
 #[test]
 fn a_node_reports_a_drop_only_when_a_power_cut_can_not_undo_it() {
     let mut cluster = TestCluster::new(&limits());
-    cluster.state.level = crate::cluster::HELD_NAMES_LEVEL;
     let keyspace = Keyspace { name: "trial".into(), ..cluster.state.keyspaces[&LWW].clone() };
     cluster.apply(&Entry::CreateKeyspace { keyspace });
     cluster.disk(3).fail(Some(StoreError::Io("no fsync".into())));

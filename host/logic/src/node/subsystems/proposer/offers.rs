@@ -4,7 +4,6 @@
 //! majority, so each of them can complete the prepare alone. The proposer stores its version once one has accepted it.
 
 use super::{Proposer, ProposerNeighbors, Round, RoundStage};
-use crate::cluster::OFFER_LEVEL;
 use crate::model::id::NodeId;
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
@@ -24,7 +23,7 @@ impl Proposer {
         let replicas = round.votes.replicas();
         let is_moving = replicas.owner_sets != [0; 2];
         let is_safe = replicas.owners.len() == OWNERS && replicas.owners.contains(&cx.view.me) && !is_moving;
-        if !is_safe || cx.view.state.level < OFFER_LEVEL {
+        if !is_safe {
             return false;
         }
         let ranking = cx.view.rank(cx.now.mono_us, replicas.owners.iter().copied(), Work::Write);

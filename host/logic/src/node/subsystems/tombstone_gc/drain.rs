@@ -1,7 +1,7 @@
 //! Finds out when this node has no writes or hints left from an old epoch, so that the cluster can close that epoch.
 
 use super::{Drain, JobPurpose, Task, TombstoneGc, Undrained};
-use crate::cluster::{Entry, PURGE_LEVEL, Watermark};
+use crate::cluster::{Entry, Watermark};
 use crate::model::id::Epoch;
 use crate::model::time::{Hlc, MonoUs};
 use crate::node::op_table::OpTable;
@@ -91,9 +91,6 @@ impl TombstoneGc {
     pub(super) fn drained_entry(&self, view: &NodeView, watermark: Watermark, now: ClockReading) -> Entry {
         let node = view.me;
         let incarnation = view.incarnation;
-        if view.state.level < PURGE_LEVEL {
-            return Entry::Drained { node, incarnation, watermark };
-        }
         // A wall clock that jumps forward could make GC purge values before they expire. So report the lower of two
         // readings: now, and at the end of `watermark.epoch`. A jump that lasts less than an epoch can't affect both.
         let earlier = self.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);

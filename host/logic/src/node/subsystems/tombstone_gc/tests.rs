@@ -1,7 +1,7 @@
 //! Tests tombstone GC in a small cluster, from a delete to the purge of its tombstone. `tests/sim` adds faults.
 
 use super::Undrained;
-use crate::cluster::{Entry, PURGE_LEVEL};
+use crate::cluster::Entry;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::limits::Limits;
@@ -234,7 +234,6 @@ fn a_value_that_expires_long_after_its_write_is_purged_two_epochs_after_that() {
     let mut cluster = running_cluster();
     let request = Request { ttl_ms: Some(30_000), ..Request::new(Operation::Put { key: key("k"), value: "v".into() }) };
     cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
-    cluster.state.level = PURGE_LEVEL;
     epochs(&mut cluster, 29);
     assert_eq!(holders(&cluster, "k"), [1, 2, 3]);
     cluster.advance(2_000);

@@ -1,7 +1,6 @@
 //! Tests the offers with which a proposer writes a key for which it remembers no promise.
 
 use super::Register;
-use crate::cluster::OFFER_LEVEL;
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
@@ -128,14 +127,5 @@ fn a_proposer_whose_read_hangs_asks_the_other_owners() {
     node.step(register.cluster.now, input, &FakeResolver::Work, &mut Vec::new());
     register.cluster.advance(Limits::default().hedge_after_ms);
     assert!(matches!(register.cluster.replies[..], [(_, Ok(_))]));
-    assert_eq!(register.offers(), 0);
-}
-
-#[test]
-fn offers_need_their_level() {
-    let (mut register, _) = Register::cold();
-    register.cluster.state.level = OFFER_LEVEL - 1;
-    register.cluster.publish_state();
-    register.write(0, "second", None);
     assert_eq!(register.offers(), 0);
 }

@@ -47,7 +47,18 @@ fn commit_group(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
     merge_writes(disk.ports(&FakeResolver::Work), jobs).0
 }
 
+/// The operations in each state, sorted, as `node/counter text`.
 fn lines(disk: &Disk) -> Vec<String> {
+    let without_actor = |state: &String| {
+        let fields = state.lines().map(|line| Vec::from_iter(line.split('/')));
+        let mut lines = Vec::from_iter(fields.map(|fields| format!("{}/{}", fields[0], fields[fields.len() - 1])));
+        lines.sort();
+        lines.join("\n")
+    };
+    states(disk).iter().map(without_actor).collect()
+}
+
+fn states(disk: &Disk) -> Vec<String> {
     let record = disk.record(&tally());
     let states: Vec<&str> =
         record.versions().iter().map(|v| std::str::from_utf8(v.value.as_ref().unwrap()).unwrap()).collect();
@@ -60,10 +71,10 @@ fn each_operation_starts_from_the_one_before_it_also_within_one_commit() {
     let nothing = Record::default();
     let outcomes = commit_group(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
     assert_eq!(counters(&outcomes), [10, 11]);
-    assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
+    assert_eq!(lines(&disk), ["1/10 a\n1/11 b"]);
     disk.restart();
     commit_group(&disk, &[operate(12, "c", &nothing)]);
-    assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b\n1/1/12 c"], "read from the disk");
+    assert_eq!(lines(&disk), ["1/10 a\n1/11 b\n1/12 c"], "read from the disk");
 }
 
 #[test]
@@ -87,7 +98,7 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     assert_eq!(lines(&there).len(), 2, "siblings are kept, and no plugin ran");
     let next = operate(20, "b", &there.record(&tally()));
     let outcome = commit_group(&here, std::slice::from_ref(&next)).remove(0);
-    assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
+    assert_eq!(lines(&here), ["1/10 a\n1/11 b\n2/7 x"]);
     // The merged state must replace both siblings on the other replica, even if one of them arrives again afterwards.
     let copy = replicated(&next, &outcome);
     assert_eq!(commit_group(&there, &[copy, theirs]), [WriteOutcome::Stored, WriteOutcome::Stored]);
@@ -133,7 +144,7 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     let outcomes = commit_group(&disk, &[again(20, 10)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { reply: None, .. }]), "{outcomes:?}");
     assert_eq!(counters(&outcomes), [12]);
-    assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
+    assert_eq!(lines(&disk), ["1/10 a\n1/11 b"]);
     // The retry claims that its first attempt got dot counter 77. The stored record has never seen that dot, so the
     // owner must refuse the retry.
     assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
@@ -161,17 +172,17 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     let first = with_receipt(operate(10, "a", &nothing), 7);
     let outcomes = commit_group(&here, &[first.clone(), with_receipt(operate(11, "a", &nothing), 7)]);
     assert!(outcomes.iter().all(WriteOutcome::is_stored), "{outcomes:?}");
-    assert_eq!(lines(&here), ["1/1/10 a"], "also within one commit");
+    assert_eq!(lines(&here), ["1/10 a"], "also within one commit");
     here.restart();
     commit_group(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
-    assert_eq!(lines(&here), ["1/1/10 a\n1/1/12 b"]);
+    assert_eq!(lines(&here), ["1/10 a\n1/12 b"]);
     // Replicate the first attempt of the CRDT operation to a second replica. That replica must then recognize a retry.
     let copy = replicated(&first, &outcomes[0]);
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     let (dot, record) = dedup(&there, 7).expect("the receipt was replicated with the version");
     assert!(record.context().covers(dot));
     commit_group(&there, &[with_receipt(operate(20, "a", &nothing), 7)]);
-    assert_eq!(lines(&there), ["1/1/10 a"]);
+    assert_eq!(lines(&there), ["1/10 a"]);
 }
 
 #[test]
@@ -193,7 +204,7 @@ fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record
     let mut job = operate(Hlc::from_ms(at).0, "", seen);
     let seen = seen.versions().to_vec();
     let keeps_expiry = expires_ms.is_none();
-    job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, level: crate::cluster::LEVEL, ..Apply::new(action) });
+    job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, ..Apply::new(action) });
     job.version.expires_ms = expires_ms.unwrap_or_default();
     job
 }
@@ -219,7 +230,7 @@ fn value(disk: &Disk, wall_ms: u64) -> Vec<String> {
 #[test]
 fn after_a_delete_the_value_starts_empty_under_a_new_actor() {
     let disk = Disk::default();
-    let actor = || lines(&disk)[0].split('/').nth(1).unwrap().to_owned();
+    let actor = || states(&disk)[0].split('/').nth(1).unwrap().to_owned();
     write(&disk, 10, add("a"), None);
     let first = actor();
     write(&disk, 20, ApplyAction::Delete, None);

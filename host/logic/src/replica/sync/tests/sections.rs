@@ -18,7 +18,7 @@ fn owner_of(items: impl Iterator<Item = u64>) -> Disk {
 
 fn splitting(steps_max: u32, earlier: Option<Section>) -> (Session, SyncAction) {
     let (session, action) = Session::new(range(Age::Any), PLUGIN_HASH, 1, steps_max, PARTITION_BITS);
-    (session.splitting(earlier), action)
+    (session.resuming(earlier), action)
 }
 
 #[test]

@@ -2,8 +2,7 @@
 
 use super::{Checker, size};
 use mks_format::fault::{Fault, Reason};
-use mks_format::filter::{DEFAULT_FILTER, REFUSED_BY, searches_arrays};
-use mks_logic::cluster::DOCUMENTS_LEVEL;
+use mks_format::filter::{DEFAULT_FILTER, REFUSED_BY};
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::page::{ARGUMENT_BYTES_MAX, Filter};
 use mks_proto::v1;
@@ -25,10 +24,6 @@ impl Checker<'_> {
             })));
         }
         let name = if plugin.is_empty() { DEFAULT_FILTER } else { &plugin };
-        // The build of an earlier release would find nothing in arrays, and say nothing.
-        if name == DEFAULT_FILTER && self.state.level < DOCUMENTS_LEVEL && searches_arrays(&argument) {
-            self.check_level(DOCUMENTS_LEVEL)?;
-        }
         let plugin = if name == DEFAULT_FILTER { builtin_filter_id(name) } else { self.installed_filter(name)? };
         Ok(Some(Arc::new(Filter { plugin, argument, shows_refused: false })))
     }

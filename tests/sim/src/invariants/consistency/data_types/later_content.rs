@@ -5,28 +5,17 @@
 //!
 //! `data-types` is more lenient, because it counts the writes of other regions as unacknowledged.
 
-use crate::excuse::Excuse;
-use crate::history::{Action, Event, TimeUs};
+use crate::history::{Action, Event};
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use crate::workloads::Workload;
-use mks_logic::cluster::TRIM_LEVEL;
-use mks_logic::model::id::NodeId;
 
 #[derive(Debug, Default)]
-pub(crate) struct LaterContent {
-    /// Since when all nodes know of the feature level that both rules need.
-    trims_since_us: Option<TimeUs>,
-}
+pub(crate) struct LaterContent;
 
 impl Invariant for LaterContent {
     fn name(&self) -> &'static str {
         "later-content"
-    }
-
-    fn applied(&mut self, sim: &SimState, _node: NodeId) -> Verdict {
-        self.trims_since_us = sim.is_everywhere(TRIM_LEVEL).then(|| self.trims_since_us.unwrap_or(sim.now_us));
-        Ok(())
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
@@ -49,10 +38,6 @@ impl Invariant for LaterContent {
                 }
             })
         };
-        let is_older = |key: usize| {
-            let mut early = all.iter().filter(|event| self.trims_since_us.is_none_or(|since| event.began < since));
-            early.any(|event| event.key == key && matches!(event.action, Action::Write(_)))
-        };
         for events in sim.histories(all) {
             for read in events.iter() {
                 let (Action::Read(shown), Some(ended)) = (&read.action, read.ended) else { continue };
@@ -62,9 +47,7 @@ impl Invariant for LaterContent {
                     must_show && !shown.contains(&Some(value)) && !may_remove(add, value, ended)
                 };
                 sim.count_checks(1);
-                if let Some(add) =
-                    events.iter().find(is_lost).filter(|add| !sim.excuses(Excuse::OlderRelease, is_older(add.key)))
-                {
+                if let Some(add) = events.iter().find(is_lost) {
                     return Err(format!("of {:?}: {add:?} is lost in {read:?}", sim.keys[read.key]));
                 }
             }
