@@ -416,8 +416,7 @@ fn is_another_port(status: &Status) -> bool {
 
 fn another_port(status: &Status) -> String {
     match status.message() {
-        "" => "this port does not serve clients; it may be the peer port of a node, or the node runs an older release"
-            .to_owned(),
+        "" => "this port does not serve clients; it may be the peer port of a node".to_owned(),
         message => message.to_owned(),
     }
 }

@@ -183,23 +183,14 @@ impl fmt::Display for DisplayRefusal<'_> {
     }
 }
 
-/// Extracts the error details from `status`. Proxies, old nodes and tonic send none, so details are then built from the
-/// code and message.
+/// Extracts the error details from `status`. Proxies and tonic send none, so details are then built from the code and
+/// message.
 pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
     mks_proto::detail_of(status).unwrap_or_else(|| ErrorDetail {
         code: status.code() as u32,
         message: format!("{} ({:?})", status.message(), status.code()),
         ..ErrorDetail::default()
     })
-}
-
-/// What [`not_upgraded`] says of a node that has ignored a filter.
-pub(crate) const NO_FILTERS: &str = "has no filters";
-
-/// The error for a node that has ignored a part of the request. `lack` says what its release can't do.
-pub(crate) fn not_upgraded(lack: &str) -> Error {
-    let message = format!("this node runs a release that {lack}; upgrade it, or ask another node");
-    refusal(Code::FailedPrecondition, "NOT_UPGRADED", &message).into()
 }
 
 /// An error that the client creates in the form of a node's error.

@@ -11,10 +11,6 @@ use mks_proto::v1::{
 impl Client {
     /// Creates a keyspace. The call waits up to 2 s until all reachable nodes serve it.
     ///
-    /// A node of an earlier release ignores `linearizable`, `validator`, `regions` and `deletes`.
-    /// The response shows the keyspace
-    /// as it was created.
-    ///
     /// In a cluster with regions, `regions` is the number of them that hold copies.
     ///
     /// # Errors
@@ -30,8 +26,8 @@ impl Client {
     /// has them.
     ///
     /// # Errors
-    /// `EXISTS` when the keyspace has other settings, or the node runs a release that can't compare them. Also when the
-    /// definition is invalid, or no majority of the voters answers.
+    /// `EXISTS` when the keyspace has other settings. Also when the definition is invalid, or no majority of the voters
+    /// answers.
     pub async fn create_keyspace_if_not_exists(
         &self,
         definition: KeyspaceDefinition,

@@ -2,7 +2,7 @@
 
 use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry, timeout_of};
-use crate::error::{Change, Error, NO_FILTERS, not_upgraded, refusal};
+use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
 use crate::resend::has_unfinished_item;
@@ -153,7 +153,7 @@ impl Client {
     /// do not fit into one response, the client makes several calls.
     ///
     /// # Errors
-    /// When a key is invalid, or no node answered. A node of an earlier release rejects the call.
+    /// When a key is invalid, or no node answered.
     pub async fn get_many(&self, request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
         let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
         self.follow_region(is_named, request, |request| self.get_many_in_region(request)).await
@@ -315,9 +315,7 @@ impl Client {
     /// # Errors
     /// When too few replicas answered, or no node did.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        let has_filter = request.filter.is_some();
         match self.call(Retry::Read, Operation::Range(request)).await? {
-            Answer::Ranged(page) if has_filter && !page.filter_applied => Err(not_upgraded(NO_FILTERS)),
             Answer::Ranged(page) => Ok(page),
             _ => Err(mismatch().into()),
         }

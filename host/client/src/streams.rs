@@ -2,7 +2,7 @@
 
 use crate::choice::Needs;
 use crate::client::{Client, Retry};
-use crate::error::{Attempt, Change, Error, NO_FILTERS, is_unfinished, not_upgraded};
+use crate::error::{Attempt, Change, Error, is_unfinished};
 use crate::transport::connect::{kv_client, root_cause};
 use crate::transport::credentials::Channel;
 use bytes::Bytes;
@@ -89,14 +89,6 @@ impl Scan {
             self.stream.client.name_region(&mut request.options.get_or_insert_default().region);
         }
         let part = self.stream.next(&request, |mut kv, request| async move { kv.scan(request).await }).await?;
-        if !self.request.prefix.is_empty() && !part.filtered {
-            self.stream.open = None;
-            return Err(not_upgraded("can't scan by prefix"));
-        }
-        if self.request.filter.is_some() && !part.filter_applied {
-            self.stream.open = None;
-            return Err(not_upgraded(NO_FILTERS));
-        }
         self.request.next = part.next.clone();
         self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(part.count));
         self.ended = part.next.is_empty() || self.request.limit == Some(0);
@@ -124,10 +116,6 @@ impl Watch {
     /// When a node refuses the watch, or no node can continue it for a minute. Another call tries again.
     pub async fn next(&mut self) -> Result<WatchResponse, Error> {
         let message = self.stream.next(&self.request, |mut kv, request| async move { kv.watch(request).await }).await?;
-        if self.request.filter.is_some() && !message.filter_applied {
-            self.stream.open = None;
-            return Err(not_upgraded(NO_FILTERS));
-        }
         if !message.token.is_empty() {
             self.request.token = message.token.clone();
         }

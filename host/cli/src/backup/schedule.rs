@@ -8,7 +8,6 @@ use crate::ui::output::{Output, table};
 use crate::ui::units::moment;
 use clap::Args;
 use mks_client::{Client, Retry};
-use mks_logic::cluster::BACKUP_DETAILS_LEVEL;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::{BackupOptions, BackupSchedule, BackupTiming, ScheduleRequest};
 use std::time::Duration;
@@ -131,10 +130,6 @@ pub(super) async fn schedule(client: &Client, args: &ScheduleArgs, output: &Outp
         let kept_timing = kept.timing.unwrap_or_default();
         let timing = args.every.map(|every| timing(every, args.at, args.options.keep, kept_timing)).transpose()?;
         let options = args.options.applied_to(kept.options.unwrap_or_default());
-        if options != BackupOptions::default() {
-            // A node of an earlier release would ignore them, and might delete backups that they keep.
-            state::check_level(&status, BACKUP_DETAILS_LEVEL, "has no such options")?;
-        }
         let ask = |mut backup: Backup| {
             let request =
                 with_author(ScheduleRequest { target: target.clone(), timing, options: Some(options.clone()) });

@@ -3,7 +3,7 @@
 use crate::ui::failure::Failure;
 use crate::ui::terminal::readable;
 use crate::ui::units::{moment, span};
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use mks_client::Client;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::{BackupSchedule, BackupStatus, CompletedBackup, RestoreStatus, StatusResponse};
@@ -11,25 +11,11 @@ use serde_json::{Value, json};
 
 /// Asks one node for the state of backups.
 pub(super) async fn fetch(client: &Client) -> Result<BackupStatus, Failure> {
-    of_status(&client.status().await?).cloned()
-}
-
-/// The state of backups in a node's status.
-pub(super) fn of_status(status: &StatusResponse) -> Result<&BackupStatus, Failure> {
-    let earlier = "the node runs an earlier release, which has no backups. Nothing was done; upgrade all members";
-    Ok(status.backups.as_ref().ok_or_else(|| anyhow!(earlier))?)
+    Ok(client.status().await?.backups.unwrap_or_default())
 }
 
 pub(super) fn cluster_id(status: &StatusResponse) -> Result<u128, Failure> {
     Ok(u128::from_str_radix(&status.cluster, 16).context("the node names no cluster")?)
-}
-
-/// Fails unless all members support the feature `level`. `lack` says what an earlier release does instead.
-pub(super) fn check_level(status: &BackupStatus, level: u32, lack: &str) -> Result<(), Failure> {
-    if status.level >= level {
-        return Ok(());
-    }
-    Err(anyhow!("some members run an earlier release, which {lack}. Nothing was done; upgrade all members").into())
 }
 
 pub(crate) fn status_json(BackupStatus { last, schedules, restores, .. }: &BackupStatus) -> Value {

@@ -1,23 +1,18 @@
 //! `mks storage compact`: makes a running node return the space of deleted data now.
 
-use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
 use crate::ui::follow::follow;
 use crate::ui::output::Output;
 use crate::ui::units;
-use anyhow::Context as _;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{CompactProgress, CompactRequest};
 use serde_json::json;
 
 pub(crate) async fn compact(client: &Client, output: &Output) -> Result<(), Failure> {
-    let ask = |mut admin: AdminClient<Channel>| async move { if_supported(admin.compact(CompactRequest {}).await) };
+    let ask = |mut admin: AdminClient<Channel>| async move { admin.compact(CompactRequest {}).await };
     // A compaction is idempotent, so the call may be retried.
-    let steps = client.admin(Retry::Read, ask).await?.context(
-        "this node can't compact on request: it runs an older release, or the address is not its client port. Nothing \
-         was started; `mks status` shows the node's release",
-    )?;
+    let steps = client.admin(Retry::Read, ask).await?;
     let done = follow(steps, "compacting, MiB", "compaction", mebibytes_left).await?;
     let json = json!({
         "node": done.node, "reclaimed_bytes": done.reclaimed_bytes,

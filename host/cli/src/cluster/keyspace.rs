@@ -10,7 +10,6 @@ use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use super::outages::{confirm_outages, outages_text};
 use crate::rpc::author::with_author;
-use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, spinner, table};
 use crate::ui::units;
@@ -22,7 +21,7 @@ use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
     self, AlterKeyspaceRequest, CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse,
-    KeyspaceUsage, ListKeyspacesRequest, UsageRequest,
+    KeyspaceUsage, ListKeyspacesRequest, UsageRequest, UsageResponse,
 };
 use plugins::{Binding, PluginArgs};
 use serde_json::{Value, json};
@@ -169,15 +168,7 @@ async fn create(
         async move { admin.create_keyspace(request).await }
     };
     let made = client.admin(if if_not_exists { Retry::Once } else { Retry::Write }, ask).await?;
-    if wanted.linearizable() && !made.keyspace.as_ref().is_some_and(KeyspaceDefinition::linearizable) {
-        return Err(Failure::Local(anyhow::anyhow!(
-            "the keyspace {name} was created, but it is not linearizable, because the node runs an earlier release. \
-             Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
-        )));
-    }
-    check_validator(&wanted, &made)?;
-    check_regions(&wanted, &made)?;
-    kind::check_deletes(&wanted, &made, output)?;
+    kind::remark_on_deletes(&wanted, &made, output);
     if made.existed && !output.is_json() {
         output.remark(&format!("note: the keyspace {name} exists already"));
     }
@@ -186,30 +177,6 @@ async fn create(
         json["existed"] = made.existed.into();
     }
     output.result(&json, |_| keyspaces_text(std::slice::from_ref(&made)))
-}
-
-/// Fails if the node has ignored the validator. The request may have gone to another node than the earlier check.
-fn check_validator(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> Result<(), Failure> {
-    if wanted.validator().is_empty() || response.keyspace.as_ref().is_some_and(|got| !got.validator().is_empty()) {
-        return Ok(());
-    }
-    Err(Failure::Local(anyhow::anyhow!(
-        "the keyspace {} has the other settings, but no validator, because the node runs an earlier release. Upgrade all \
-         nodes, and set it with `mks keyspace alter`",
-        wanted.name
-    )))
-}
-
-/// Fails if the node has ignored --regions.
-fn check_regions(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> Result<(), Failure> {
-    if wanted.regions.is_none() || response.keyspace.as_ref().is_some_and(|got| got.regions.is_some()) {
-        return Ok(());
-    }
-    Err(Failure::Local(anyhow::anyhow!(
-        "the keyspace {} has the other settings, but the node runs an earlier release, which has no regions. Upgrade \
-         all nodes, add the regions, and use `mks keyspace alter`",
-        wanted.name
-    )))
 }
 
 async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
@@ -241,13 +208,13 @@ async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failur
 }
 
 async fn usage(client: &Client, output: &Output) -> Vec<KeyspaceUsage> {
-    let ask = |mut admin: Admin| async move { if_supported(admin.usage(UsageRequest {}).await) };
+    let ask = |mut admin: Admin| async move { admin.usage(UsageRequest {}).await };
     // The definitions are useful without the sizes.
     let usage = client.admin(Retry::Read, ask).await.unwrap_or_else(|error| {
         output.remark(&format!("the sizes of the keyspaces are unknown: {error}"));
-        None
+        UsageResponse::default()
     });
-    usage.unwrap_or_default().keyspaces
+    usage.keyspaces
 }
 
 fn json_with_usage(response: &KeyspaceResponse, usage: &[KeyspaceUsage]) -> Value {
@@ -311,9 +278,7 @@ async fn alter(
     let altered = client.admin(Retry::Write, ask).await;
     repairs.inspect(ProgressBar::finish_and_clear);
     let mut altered = altered?;
-    check_validator(&definition, &altered)?;
-    check_regions(&definition, &altered)?;
-    kind::check_deletes(&definition, &altered, output)?;
+    kind::remark_on_deletes(&definition, &altered, output);
     if let Some(plan) = altered.plan.take() {
         output.remark(&format!("{}To undo the change, set the earlier values again", outages_text(&plan)));
     }

@@ -1,10 +1,8 @@
 //! `mks moves`: shows the progress of rebalancing. Also lets other commands wait until a rebalancing has completed.
 
-use crate::rpc::older_nodes::{NO_REGIONS, if_supported};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::units;
-use anyhow::Context as _;
 use clap::Args;
 use futures_util::future::join_all;
 use mks_client::{Channel, Client, Retry, connect};
@@ -279,8 +277,8 @@ pub(super) async fn with_staying_members(client: &Client, leaving: &[u64]) -> Re
 }
 
 pub(super) async fn list_regions(client: &Client) -> Result<ListRegionsResponse, Failure> {
-    let ask = |mut admin: Admin| async move { if_supported(admin.list_regions(ListRegionsRequest {}).await) };
-    Ok(client.admin(Retry::Read, ask).await?.context(NO_REGIONS)?)
+    let ask = |mut admin: Admin| async move { admin.list_regions(ListRegionsRequest {}).await };
+    Ok(client.admin(Retry::Read, ask).await?)
 }
 
 /// Waits for a change that the cluster has accepted. An error says so, because its cause is only about the wait.

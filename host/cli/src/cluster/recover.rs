@@ -1,12 +1,11 @@
 //! `mks recover`: makes the survivors of a lost majority a cluster again, or gives a copy of a cluster its own id.
 
 use crate::rpc::author::with_author;
-use crate::rpc::older_nodes::if_supported;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, spinner, table};
 use crate::ui::units::{counted, node_list};
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use clap::Args;
 use mks_client::{Channel, Client, Error, Retry};
 use mks_proto::v1::admin_client::AdminClient;
@@ -44,7 +43,6 @@ pub(crate) async fn recover(client: &Client, args: &RecoverArgs, output: &Output
     let begun = Instant::now();
     let pause_after = |error: &Error| (error.reason() == "BUSY" && begun.elapsed() < LEADER_WAIT).then_some(PAUSE);
     let plan = retry(async || call(client, RecoverRequest::default()).await, pause_after).await?;
-    let plan = plan.context("this node runs a release without recovery. Nothing was changed; upgrade the survivors")?;
     let is_repeat = plan.first_epoch > 0 && (plan.silent.is_empty() || plan.merging > 0);
     if !plan.is_needed && !is_repeat && !args.new_identity {
         return Err(Failure::Local(anyhow!(
@@ -80,11 +78,10 @@ pub(crate) async fn recover(client: &Client, args: &RecoverArgs, output: &Output
     })
 }
 
-/// Returns `None` from a node of an earlier release.
-async fn call(client: &Client, request: RecoverRequest) -> Result<Option<RecoverResponse>, Error> {
+async fn call(client: &Client, request: RecoverRequest) -> Result<RecoverResponse, Error> {
     let ask = |mut admin: AdminClient<Channel>| {
         let request = with_author(request.clone());
-        async move { if_supported(admin.recover(request).await) }
+        async move { admin.recover(request).await }
     };
     client.admin_within(Retry::Read, Some(SURVEY_WAIT), ask).await
 }
@@ -106,7 +103,7 @@ fn confirm(plan: &str, is_confirmed: bool, output: &Output) -> Result<(), Failur
 
 async fn begin(client: &Client, plan: &RecoverResponse) -> Result<(), Failure> {
     match call(client, RecoverRequest { confirmed: true, lost: plan.silent.clone() }).await {
-        Ok(Some(begun)) if begun.first_epoch == plan.first_epoch => Ok(()),
+        Ok(begun) if begun.first_epoch == plan.first_epoch => Ok(()),
         Ok(_) => Err(Failure::Local(anyhow!("a majority of the voters answers again. Nothing was changed"))),
         Err(error) if !error.is_transient() => Err(error.into()),
         Err(error) => {
@@ -119,7 +116,7 @@ async fn begin(client: &Client, plan: &RecoverResponse) -> Result<(), Failure> {
 /// What the recovery still waits for, if anything. `lost` are the nodes that it gives up.
 async fn pending(client: &Client, lost: &[u64]) -> Option<String> {
     let restarts = || Some("the survivors restart".to_owned());
-    let Ok(Some(mut now)) = call(client, RecoverRequest::default()).await else { return restarts() };
+    let Ok(mut now) = call(client, RecoverRequest::default()).await else { return restarts() };
     now.silent.retain(|node| !lost.contains(node));
     match now {
         RecoverResponse { silent, is_needed, merging, .. } if !silent.is_empty() && (is_needed || merging > 0) => {

@@ -3,11 +3,9 @@
 use super::moves::{self, AwaitedChanges, list_regions};
 use super::node::{PlanArgs, notes_text, plan_json, plan_text, wait_for_plan};
 use crate::rpc::author::with_author;
-use crate::rpc::older_nodes::{NO_REGIONS, if_supported};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::{units, warning};
-use anyhow::Context as _;
 use clap::Subcommand;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
@@ -95,9 +93,9 @@ pub(crate) async fn region(client: &Client, command: RegionCommand, output: &Out
 async fn plan(client: &Client, change: &Change) -> Result<RegionPlan, Failure> {
     let ask = |mut admin: Admin| {
         let request = ChangeRegionRequest { change: Some(change.clone()), planned_in: None };
-        async move { if_supported(admin.plan_region(request).await) }
+        async move { admin.plan_region(request).await }
     };
-    Ok(client.admin(Retry::Read, ask).await?.context(NO_REGIONS)?)
+    Ok(client.admin(Retry::Read, ask).await?)
 }
 
 /// Plans or requests a change, and prints its plan. With --wait, first waits for its moves and for `until`.
@@ -110,13 +108,9 @@ async fn request(
 ) -> Result<(), Failure> {
     let ask = |mut admin: Admin| {
         let request = with_author(ChangeRegionRequest { change: Some(change.clone()), planned_in: how.planned_in });
-        async move { if_supported(admin.change_region(request).await) }
+        async move { admin.change_region(request).await }
     };
-    let planned = if how.plan {
-        plan(client, &change).await?
-    } else {
-        client.admin(Retry::Write, ask).await?.context(NO_REGIONS)?
-    };
+    let planned = if how.plan { plan(client, &change).await? } else { client.admin(Retry::Write, ask).await? };
     let moved = planned.plan.clone().unwrap_or_default();
     if how.wait {
         wait_for_plan(client, &moved, until, output).await?;

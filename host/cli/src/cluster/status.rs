@@ -118,11 +118,6 @@ fn health_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     // The reason why a node is not ready is also among its warnings, so skip the duplicate.
     let details = || status.warning_details.iter().filter(|warning| warning.text != status.not_ready);
     let listed: String = details().map(|warning| warning::text(warning, "")).collect();
-    // A node of the first release sends only `warnings`, without `warning_details`.
-    for warning in status.warnings.iter().filter(|text| status.warning_details.is_empty() && **text != status.not_ready)
-    {
-        let _ = writeln!(text, "WARNING: {warning}");
-    }
     if !text.is_empty() || details().any(|warning| warning.severity() > Severity::Note) {
         return text + &listed;
     }
@@ -218,11 +213,15 @@ mod tests {
     fn status_starts_with_the_not_ready_reason_and_all_warnings() {
         let status = StatusResponse {
             not_ready: "forming: 1 of 3".into(),
-            warnings: vec!["forming: 1 of 3".into(), "node 4 owns nothing".into()],
+            warning_details: vec![
+                Code::Moving.warn("forming: 1 of 3", "mks node list"),
+                Code::NoLeader.warn("no leader", "mks node list"),
+            ],
             ..StatusResponse::default()
         };
         let text = status_text(&status, &[]);
-        assert!(text.starts_with("NOT serving: forming: 1 of 3\nWARNING: node 4 owns nothing\nnode 0 of "), "{text}");
+        let start = "NOT serving: forming: 1 of 3\nCRITICAL: no leader [NO_LEADER]\n  run: mks node list\nnode 0 of ";
+        assert!(text.starts_with(start), "{text}");
         assert_eq!(status_json(&status, &[])["store"], Value::Null);
     }
 

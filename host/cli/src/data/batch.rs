@@ -200,7 +200,6 @@ pub(crate) async fn batch(client: &Client, args: &BatchArgs, output: &Output) ->
         }
         let items = chunk.items;
         let options = Some(options.clone());
-        // Nodes of earlier releases know only the call without conditions.
         let response = if items.iter().any(|item| item.condition.is_some()) {
             client.batch_if(BatchIfRequest { items, options }).await
         } else {

@@ -194,19 +194,8 @@ pub(crate) async fn install_with_parameters(
 }
 
 async fn bind(client: &Client, base: &str, parameters: Parameters, wait: Duration) -> Result<Installation, Failure> {
-    if lacks_parameters(client).await {
-        let lack = "the node runs a release without parameters. Nothing was changed; upgrade all nodes";
-        return Err(Failure::Local(anyhow!(lack)));
-    }
     let parameters = parameters.into_iter().collect();
     send(client, &[InstallPluginRequest { base: base.to_owned(), parameters, ..Default::default() }], wait).await
-}
-
-/// Whether the node is known to run a release without parameters and validators.
-///
-/// A user without the right `observe` can't know it. Then the node's response to the change shows it.
-pub(crate) async fn lacks_parameters(client: &Client) -> bool {
-    list_plugins(client).await.is_ok_and(|all| all.builtin.iter().all(|builtin| !builtin.needs_parameters))
 }
 
 /// Adds what to do next to the refusal of a plugin that breaks a law.

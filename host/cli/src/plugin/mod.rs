@@ -16,9 +16,7 @@ mod shadow;
 mod logs;
 mod live;
 
-pub(super) use live::{
-    install_from_backup, install_with_parameters, lacks_parameters, list_plugins, remove_plugin, run_live,
-};
+pub(super) use live::{install_from_backup, install_with_parameters, list_plugins, remove_plugin, run_live};
 pub(super) use report::full_name;
 
 use crate::ui::failure::Failure;

@@ -3,5 +3,4 @@
 pub(crate) mod credentials;
 pub(crate) mod retry;
 pub(crate) mod author;
-pub(crate) mod older_nodes;
 pub(crate) mod admin;

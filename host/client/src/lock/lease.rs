@@ -18,8 +18,8 @@ use tonic::Code;
 pub const LOCK_TTL_MIN: Duration = MARGIN_MIN.saturating_add(USABLE_MIN);
 /// The longest lifetime of a lock, which is 365 days.
 const LOCK_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// The margin with the default clock limit, and with nodes that report none. A lower limit does not shorten it, because
-/// a holder also needs time to stop.
+/// The margin with the default clock limit. A lower limit does not shorten it, because a holder also needs time to
+/// stop.
 const MARGIN_MIN: Duration = Duration::from_secs(1);
 /// The shortest part of a lifetime before the margin. A holder needs this time to renew its lock.
 const USABLE_MIN: Duration = Duration::from_secs(1);
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn the_margin_is_twice_the_clock_limit_and_at_least_a_second() {
         let mut lease = Lease::new(&Client::new(["a:1"]).unwrap(), key("locks", "a"), Duration::from_secs(10));
-        // A node of an earlier release reports zero.
+        // The limit is zero until a node has reported it.
         for (offset_ms, margin_ms) in [(0, 1_000), (100, 1_000), (500, 1_000), (4_500, 9_000)] {
             lease.clock_offset_max_ms = offset_ms;
             assert_eq!(lease.valid_until() - lease.sent, Duration::from_millis(10_000 - margin_ms));

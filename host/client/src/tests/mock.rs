@@ -1,10 +1,9 @@
 //! A node that answers requests and health checks as a test tells it to.
 
-use crate::error::refusal;
 use futures_util::stream::BoxStream;
 use mks_proto::PEER_DELAY_HEADER;
 use mks_proto::v1::kv_server::{Kv, KvServer};
-use mks_proto::v1::{self, ErrorDetail};
+use mks_proto::v1::{self, ErrorCause, ErrorDetail};
 use parking_lot::Mutex;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -78,7 +77,13 @@ impl MockNode {
         let named = self.regions().pop().unwrap_or_default();
         let mode = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await;
         if matches!(mode, Mode::LacksRegion(region) if named == region) {
-            return Err(refusal(Code::InvalidArgument, "INVALID", &format!("there is no region {named:?}")));
+            return Err(mks_proto::status_of(&ErrorDetail {
+                code: Code::InvalidArgument as u32,
+                reason: "INVALID".into(),
+                cause: ErrorCause::UnknownRegion.into(),
+                message: format!("there is no region {named:?}"),
+                ..ErrorDetail::default()
+            }));
         }
         let Mode::Refuses(reason) = mode else {
             return Ok(Response::new(T::default()));

@@ -3,17 +3,17 @@
 use super::connect::kv_client;
 use super::credentials::Channel;
 use super::pipeline::{OPERATION_BYTES_MAX, Pipeline};
-use crate::error::{detail_of, is_absence, refusal};
+use crate::error::{detail_of, is_absence};
 use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, BatchIfRequest, BatchRequest,
-    DeleteRequest, ErrorCause, GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult,
-    TouchRequest, ViewRequest, WriteOptions,
+    DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult, TouchRequest,
+    ViewRequest, WriteOptions,
 };
 use std::time::Duration;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// Sends an operation to one node. An absent key is a [`GetResponse`] without a version.
 pub(crate) async fn send(
@@ -21,15 +21,6 @@ pub(crate) async fn send(
     pipeline: Option<&Pipeline>,
     channel: Channel,
 ) -> Result<Response<Answer>, Status> {
-    let is_recent = matches!(
-        operation,
-        Operation::ApplyAndView(_)
-            | Operation::ApplyIf(_)
-            | Operation::ApplyKeepingTtl(_)
-            | Operation::Touch(_)
-            | Operation::PutKeepingTtl(_)
-    );
-    let explain = |status| if is_recent && is_unknown_call(&status) { not_upgraded() } else { status };
     let absent =
         |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
     if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
@@ -38,7 +29,7 @@ pub(crate) async fn send(
         let SessionResult { result, context, session, .. } = result?;
         return match result.ok_or_else(mismatch)? {
             Answer::NotFound(_) => Ok(absent(context, session)),
-            Answer::Error(detail) => Err(explain(mks_proto::status_of(&detail))),
+            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
             answer => Ok(Response::new(answer)),
         };
     }
@@ -52,23 +43,8 @@ pub(crate) async fn send(
     );
     Box::pin(unary(operation, channel)).await.or_else(|status| {
         let detail = detail_of(&status);
-        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(explain(status)) }
+        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(status) }
     })
-}
-
-/// Whether a node has refused a call that it does not know. With 0.3.0 and earlier, only the message may show that.
-fn is_unknown_call(status: &Status) -> bool {
-    match (detail_of(status).cause(), status.code()) {
-        (ErrorCause::Unspecified, Code::Unimplemented) => status.message().is_empty(),
-        (ErrorCause::Unspecified, Code::InvalidArgument) => status.message().contains("may be newer than this node"),
-        (ErrorCause::Unspecified, Code::PermissionDenied) => status.message().contains("does not know the method"),
-        (cause, _) => cause == ErrorCause::UnknownCall,
-    }
-}
-
-fn not_upgraded() -> Status {
-    let message = "the node runs an earlier release, which lacks this call. Nothing was written; upgrade all nodes";
-    refusal(Code::FailedPrecondition, "NOT_UPGRADED", message)
 }
 
 async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer>, Status> {
@@ -180,18 +156,6 @@ pub(crate) fn fill_options(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_an_error_without_a_cause_is_judged_by_its_message() {
-        let is_unknown = |cause: ErrorCause, message: &str| {
-            let (code, cause) = (Code::PermissionDenied as u32, cause.into());
-            let detail = mks_proto::v1::ErrorDetail { code, cause, message: message.into(), ..Default::default() };
-            is_unknown_call(&mks_proto::status_of(&detail))
-        };
-        assert!(is_unknown(ErrorCause::UnknownCall, "any text"));
-        assert!(is_unknown(ErrorCause::Unspecified, "this node does not know the method"));
-        assert!(!is_unknown(ErrorCause::Other, "the user `does not know the method` has no right"));
-    }
 
     #[test]
     fn the_default_deadline_applies_to_requests_without_a_deadline() {

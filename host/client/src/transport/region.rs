@@ -11,11 +11,7 @@ pub const ALL_REGIONS: &str = "all";
 
 /// Whether a node has refused a request because it lacks the region that it names.
 pub(crate) fn is_unknown_region(error: &Error) -> bool {
-    let Error::Refused(detail) = error else { return false };
-    match detail.cause() {
-        ErrorCause::Unspecified => detail.reason == "INVALID" && detail.message.contains("there is no region "),
-        cause => cause == ErrorCause::UnknownRegion,
-    }
+    matches!(error, Error::Refused(detail) if detail.cause() == ErrorCause::UnknownRegion)
 }
 
 /// The region that a client stays in.

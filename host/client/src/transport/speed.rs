@@ -33,7 +33,7 @@ pub(crate) fn tolerated(delay: Duration) -> Duration {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ProbeAnswer {
     pub(crate) is_ready: bool,
-    /// The round trip from the node to its nearest peer. Zero from earlier releases.
+    /// The round trip from the node to its nearest peer.
     pub(crate) peer_delay: Duration,
 }
 

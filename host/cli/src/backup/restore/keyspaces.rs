@@ -15,7 +15,6 @@ use futures_util::stream::{self, StreamExt as _};
 use indicatif::ProgressBar;
 use mks_backup::{Manifest, Piece, Repository, Segment};
 use mks_client::{Error, Retry};
-use mks_logic::cluster::BACKUP_DETAILS_LEVEL;
 use mks_proto::v1::{
     AccessMode, EndRestoreRequest, LoadRequest, LoadResponse, RestoreUsersResponse, StoredRecord, WhoamiRequest,
 };
@@ -189,9 +188,7 @@ impl KeyspaceRestore<'_> {
             None => None,
         };
         let ends = missing.is_empty() || self.allows_incomplete;
-        // Only the epoch log can keep a repeated command from writing over the clients of an opened keyspace.
-        let opens_early = plan.level >= BACKUP_DETAILS_LEVEL;
-        loaded.iter_mut().for_each(|one| one.open = ends || one.complete && opens_early);
+        loaded.iter_mut().for_each(|one| one.open = ends || one.complete);
         let opened = plan.steps.iter().zip(&loaded).filter(|(_, one)| one.open).map(|(step, _)| step);
         let request = EndRestoreRequest {
             keyspaces: ids_of(opened),

@@ -88,8 +88,6 @@ pub(super) struct RestorePlan<'a> {
     pub(super) steps: Vec<KeyspaceStep<'a>>,
     /// The keyspaces that earlier runs have filled and opened, and whose restore ends with this one.
     pub(super) opened_early: Vec<String>,
-    /// The feature level of the cluster.
-    pub(super) level: u32,
     /// The plugins to install, each with whether a new keyspace needs it.
     pub(super) plugins: Vec<(&'a StoredPlugin, bool)>,
     /// The users of the backup, and those of them that the cluster lacks.
@@ -217,7 +215,6 @@ impl<'a> RestorePlan<'a> {
             steps: Vec::new(),
             remarks: opened.iter().map(remark).collect(),
             opened_early: ended_with(manifest, &cluster.backups, &ending),
-            level: cluster.backups.level,
             plugins: Vec::new(),
             users: None,
         };

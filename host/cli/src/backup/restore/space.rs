@@ -1,7 +1,6 @@
 //! Keeps a restore from taking the disk space that the clients of other keyspaces need.
 
 use crate::backup::nodes::{Backup, retry_transient};
-use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
 use crate::ui::units::bytes;
 use anyhow::anyhow;
@@ -19,7 +18,7 @@ const BUDGET_DIVISOR: u64 = 4;
 const CHECK_VALID: Duration = Duration::from_secs(10);
 const REMEDY: &str = "Free space, add nodes, or restore fewer keyspaces or copies";
 
-/// Asks for each node's share of `sizes`, and for its free space. A node of an earlier release reports no nodes.
+/// Asks for each node's share of `sizes`, and for its free space.
 pub(super) async fn capacity(
     client: &Client,
     sizes: Vec<RestoreSize>,
@@ -27,9 +26,9 @@ pub(super) async fn capacity(
 ) -> Result<CapacityResponse, Failure> {
     let ask = |mut backup: Backup| {
         let request = CapacityRequest { keyspaces: sizes.clone() };
-        async move { if_supported(backup.capacity(request).await) }
+        async move { backup.capacity(request).await }
     };
-    Ok(retry_transient(patience, async |_| client.backup(Retry::Read, ask).await).await?.unwrap_or_default())
+    Ok(retry_transient(patience, async |_| client.backup(Retry::Read, ask).await).await?)
 }
 
 /// The node that has the least space left after the restore.

@@ -18,7 +18,7 @@ use clap::Args;
 use futures_util::stream::{self, StreamExt as _};
 use mks_backup::{Hold, Holder, Manifest, Piece, Repository, StoredKeyspace};
 use mks_client::{Client, Error, Retry};
-use mks_logic::cluster::{DEFAULT_KEYSPACE, UNDO_LEVEL};
+use mks_logic::cluster::DEFAULT_KEYSPACE;
 use mks_logic::model::id::Key;
 use mks_proto::v1::key_outcome::Kind;
 use mks_proto::v1::{KeyOutcome, KeyspaceDefinition, RestoreKeysRequest, RestoreKeysResponse};
@@ -150,7 +150,6 @@ impl KeyRestore<'_> {
     pub(super) async fn run(&self, args: &KeyArgs) -> Result<(), Failure> {
         let stored = keyspace_in(self.manifest, &args.keyspace(self.choices)?)?;
         let status = self.client.status().await?;
-        state::check_level(state::of_status(&status)?, UNDO_LEVEL, "restores only whole keyspaces")?;
         let keyspace = existing_keyspace(self.client, stored, self.choices).await?;
         let bytes = |text: &OsString| Bytes::copy_from_slice(text.as_encoded_bytes());
         let selection = KeySelection {

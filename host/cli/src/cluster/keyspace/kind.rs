@@ -1,6 +1,5 @@
 //! The kind of a keyspace in `keyspace show`, and the option that chooses who handles its deletes.
 
-use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::output::table;
 use clap::ValueEnum;
@@ -34,26 +33,13 @@ pub(super) fn deletes_name(definition: &KeyspaceDefinition) -> Option<&'static s
     }
 }
 
-/// Fails if the node has ignored `--deletes erase`; such a node reports no kind. Warns if a resolver gets the deletes
-/// although the command has not asked for that.
-pub(super) fn check_deletes(
-    wanted: &KeyspaceDefinition,
-    response: &KeyspaceResponse,
-    output: &Output,
-) -> Result<(), Failure> {
+/// Warns if a resolver gets the deletes although the command has not asked for that.
+pub(super) fn remark_on_deletes(wanted: &KeyspaceDefinition, response: &KeyspaceResponse, output: &Output) {
     let resolves =
         response.keyspace.as_ref().is_some_and(|found| found.deletes() == Deletes::Resolve && !found.causal());
     if resolves && wanted.resolver.is_some() && wanted.deletes() == Deletes::Unspecified && !output.is_json() {
         output.remark("note: this resolver may overrule deletes. With `--deletes erase`, they always remove the value");
     }
-    if wanted.deletes() != Deletes::Erase || !response.kind.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::Local(anyhow::anyhow!(
-        "the keyspace {} has the other settings, but its deletes don't erase, because the node runs an earlier \
-         release. Upgrade all nodes, and use `mks keyspace alter`",
-        wanted.name
-    )))
 }
 
 /// What one feature does in a keyspace.

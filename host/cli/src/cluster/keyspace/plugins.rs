@@ -1,10 +1,9 @@
 //! The options of `keyspace create` and `keyspace alter` that choose plugins, and give them parameters.
 
 use crate::plugin::parameter_args::{ParameterArgs, read_pairs};
-use crate::plugin::{full_name, install_with_parameters, lacks_parameters, list_plugins, remove_plugin};
+use crate::plugin::{full_name, install_with_parameters, list_plugins, remove_plugin};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
-use anyhow::anyhow;
 use clap::Args;
 use mks_builtin::BUILTINS;
 use mks_client::Client;
@@ -76,11 +75,6 @@ impl PluginArgs {
         binder: &mut Binder<'_>,
     ) -> Result<KeyspaceDefinition, Failure> {
         let (of_resolver, of_validator) = self.parameters()?;
-        // A node of an earlier release would apply the other settings, and ignore the validator.
-        if self.validator.is_some() && lacks_parameters(binder.client).await {
-            let lack = "the node runs a release without validators. Nothing was changed; upgrade all nodes";
-            return Err(Failure::Local(anyhow!(lack)));
-        }
         let resolver = binder.bound(self.resolver.as_deref(), &of_resolver).await?;
         let data_type = binder.bound(self.datatype.as_deref(), &of_resolver).await?;
         let validator = binder.bound(self.validator.as_deref(), &of_validator).await?;

@@ -2,10 +2,8 @@
 
 use crate::cluster::moves::{self, AwaitedChanges};
 use crate::rpc::author::with_author;
-use crate::rpc::older_nodes::if_supported;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
-use anyhow::Context as _;
 use clap::Args;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
@@ -39,10 +37,9 @@ pub(super) async fn rebuild(client: &Client, args: &RebuildArgs, output: &Output
     let client = &if wait { moves::with_staying_members(client, &[]).await? } else { client.clone() };
     let ask = |mut admin: AdminClient<Channel>| {
         let request = with_author(RebuildNodeRequest { node, action: action.into() });
-        async move { if_supported(admin.rebuild_node(request).await) }
+        async move { admin.rebuild_node(request).await }
     };
-    let answer = client.admin(Retry::Write, ask).await?;
-    let epoch = answer.context("this node runs a release without rebuilds. Nothing was changed")?.epoch;
+    let epoch = client.admin(Retry::Write, ask).await?.epoch;
     if wait {
         // A rebuild begins a new epoch. A node that has not heard of the request is still in this one.
         let until = AwaitedChanges { epoch: epoch + 1, rebuilt: vec![node], ..AwaitedChanges::default() };
