@@ -1,4 +1,4 @@
-"""What the client sends for a filter, and which answers it accepts. A local gRPC server plays the node."""
+"""What the client sends for a filter. A local gRPC server plays the node."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from cluster import PATIENT
-from mks_client import AsyncClient, Client, errors
+from mks_client import AsyncClient, Client
 from mks_client._filters import to_filter
 from mks_client._proto import kv
 
@@ -52,12 +52,12 @@ def client(node):
         yield client
 
 
-def page(keys, token, *, is_filtered=True):
-    return {"items": [{"partition_key": key} for key in keys.split()], "next": token, "filter_applied": is_filtered}
+def page(keys, token):
+    return {"items": [{"partition_key": key} for key in keys.split()], "next": token}
 
 
-def notice(key, token, *, is_filtered=True, **change):
-    return {"changes": [{"item": {"partition_key": key}, **change}], "token": token, "filter_applied": is_filtered}
+def notice(key, token, **change):
+    return {"changes": [{"item": {"partition_key": key}, **change}], "token": token}
 
 
 LISTINGS = pytest.mark.parametrize(
@@ -125,30 +125,15 @@ def test_a_listing_keeps_its_filter_and_goes_on_after_an_empty_page(node, client
     assert [request.filter for request in node.requests] == [kv.Filter(plugin="own", argument=b"\xff")] * 4
 
 
-@LISTINGS
-def test_a_listing_takes_nothing_from_a_node_that_ignores_its_filter(node, client, listing):
-    node.answers = [[page(b"a", b"1")], [page(b"x", b"2", is_filtered=False)], [page(b"b", b"")]]
-    cursor = listing(client, where=OPEN)
-    assert next(cursor).key == b"a"
-    with pytest.raises(errors.NotUpgraded, match="ignores filters"):
-        next(cursor)
-    assert [record.key for record in cursor] == [b"b"]
-    assert [request.next for request in node.requests] == [b"", b"1", b"1"]
-
-
-def test_a_watch_keeps_its_filter_and_takes_nothing_from_a_node_that_ignores_it(node):
-    ignoring = [notice(b"x", token, is_filtered=False) for token in (b"2", b"3")]
-    node.answers = [[notice(b"a", b"1", deleted=True, excluded=True)], ignoring, [notice(b"b", b"4", deleted=True)]]
+def test_a_watch_keeps_its_filter_when_it_resumes(node):
+    node.answers = [[notice(b"a", b"1", deleted=True, excluded=True)], [notice(b"b", b"2", deleted=True)]]
 
     async def follow():
         async with AsyncClient(node.address, route=False, **PATIENT) as client, client.watch(where=OPEN) as watch:
-            first = await anext(watch)
-            with pytest.raises(errors.NotUpgraded):
-                await anext(watch)
-            return [first, await anext(watch)]
+            return [await anext(watch), await anext(watch)]
 
     assert [(change.record.key, change.excluded) for change in asyncio.run(follow())] == [(b"a", True), (b"b", False)]
-    assert [request.token for request in node.requests] == [b"", b"1", b"1"]
+    assert [request.token for request in node.requests] == [b"", b"1"]
     assert {request.filter.argument for request in node.requests} == {b'{"where":{"/state":"open"}}'}
 
 

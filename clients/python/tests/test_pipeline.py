@@ -9,15 +9,26 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
+from google.protobuf import any_pb2
 from grpc.aio._call import StreamStreamCall
 
-from cluster import PATIENT, REPOSITORY, WAIT_MAX, open_stream
+from cluster import PATIENT, WAIT_MAX, open_stream
 from mks_client import AsyncClient, errors
 from mks_client._proto import kv
 from mks_client._transport import pipeline
 from mks_client._transport.runtime import KV
 
 WINDOW = 4
+
+
+def trailers_with(detail):
+    packed = any_pb2.Any()
+    packed.Pack(detail)
+    # The field `details` of google.rpc.Status, with a length that fits into one byte.
+    return (("grpc-status-details-bin", bytes([0x1A, packed.ByteSize()]) + packed.SerializeToString()),)
+
+
+STOPPING = (grpc.StatusCode.UNAVAILABLE, "any text", trailers_with(kv.ErrorDetail(cause=kv.ERROR_CAUSE_STOPPING)))
 
 
 class Node(grpc.GenericRpcHandler):
@@ -140,11 +151,10 @@ def test_a_stopping_node_fails_no_plain_put_and_none_runs_twice(run):
         *started, unread = await node.take(WINDOW)
         for held in started:
             acknowledge(held)
-        unread.send((grpc.StatusCode.UNAVAILABLE, pipeline._STOPPING))
+        unread.send(STOPPING)
         assert set(await outcomes(tasks)) == {"Written"}
         assert sorted(len(kv.PutRequest.FromString(one).value) for one in node.calls) == [4, 5, 6]
 
-    assert f'"{pipeline._STOPPING}"' in (REPOSITORY / "host/node/src/kv/session.rs").read_text()
     run(test)
 
 
@@ -156,7 +166,7 @@ def test_a_write_that_fails_before_the_status_of_a_stopping_node_delays_no_put(r
         may_read.clear()
         for _ in range(3):
             held.send({"id": held.id + 1000, "not_found": True})
-        held.send((grpc.StatusCode.UNAVAILABLE, pipeline._STOPPING))
+        held.send(STOPPING)
         call = await paused.get()
         with pytest.raises(grpc.RpcError) as failed:
             while True:
@@ -190,7 +200,9 @@ def test_grpcio_drops_no_result_before_the_status_of_a_node_that_has_exited(monk
         has_all.set()
         may_answer.wait(WAIT_MAX)
         yield from (kv.SessionResponse(results=[{"id": one, "written": {}}]).SerializeToString() for one in ids)
-        context.abort(grpc.StatusCode.UNAVAILABLE, pipeline._STOPPING)
+        code, message, trailers = STOPPING
+        context.set_trailing_metadata(trailers)
+        context.abort(code, message)
 
     async def main(port):
         async with grpc.aio.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
@@ -322,12 +334,12 @@ def test_no_stream_opens_with_options_for_single_calls_or_for_a_few_requests(run
     run(test)
 
 
-def test_an_operation_that_the_node_does_not_know_is_not_upgraded(run):
+def test_an_operation_that_the_node_does_not_know_is_unsupported(run):
     async def test(node, client):
         task = asyncio.create_task(client.touch("k", 60))
         [held] = await node.take(1)
-        held.send({"id": held.id, "error": {"reason": "INVALID", "message": "the operation is not put, get, delete"}})
-        with pytest.raises(errors.NotUpgraded):
+        held.send({"id": held.id, "error": {"reason": "INVALID", "cause": kv.ERROR_CAUSE_UNKNOWN_CALL}})
+        with pytest.raises(errors.Unsupported):
             await task
 
     run(test)

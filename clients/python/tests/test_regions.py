@@ -28,7 +28,8 @@ class World(ScriptedMembers):
         if path.startswith(KV):
             named = REQUESTS[method].FromString(request).options.region
             if named not in ("", "all", *self.regions.values()):
-                detail = kv.ErrorDetail(reason="INVALID", message=f'there is no region "{named}"')
+                message = f'there is no region "{named}"'
+                detail = kv.ErrorDetail(reason="INVALID", message=message, cause=kv.ERROR_CAUSE_UNKNOWN_REGION)
                 return Failure(grpc.StatusCode.INVALID_ARGUMENT, "", detail)
             self.requests.append((node, named))
             if self.lost_answers:

@@ -15,18 +15,17 @@ TRANSPORT = {
     "unsent": Failure(
         grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused", is_unsent=True
     ),
-    "old": Failure(grpc.StatusCode.UNIMPLEMENTED, ""),
+    "unimplemented": Failure(grpc.StatusCode.UNIMPLEMENTED, ""),
     "unlisted": Failure(
         grpc.StatusCode.PERMISSION_DENIED,
         "",
-        kv.ErrorDetail(reason="FORBIDDEN", message="permission denied: this node does not know the method or path"),
+        kv.ErrorDetail(reason="FORBIDDEN", cause=kv.ERROR_CAUSE_UNKNOWN_CALL),
     ),
 }
 KEYSPACES = [
     {"name": "plain", "resolver": "lww", "n": 3},
     {"name": "counters", "data_type": "pn-counter"},
     {"name": "linearizable", "linearizable": True},
-    {"name": "validated", "resolver": "lww", "validator": "rule@1.0.0+0123abcd"},
 ]
 
 
@@ -71,19 +70,6 @@ def scripted(monkeypatch):
     return script
 
 
-@pytest.mark.parametrize(
-    ("cause", "message", "is_unknown"),
-    [
-        (kv.ERROR_CAUSE_UNKNOWN_CALL, "any text", True),
-        (kv.ERROR_CAUSE_UNSPECIFIED, TRANSPORT["unlisted"].detail.message, True),
-        (kv.ERROR_CAUSE_OTHER, TRANSPORT["unlisted"].detail.message, False),
-    ],
-)
-def test_only_an_error_without_a_cause_is_judged_by_its_message(cause, message, is_unknown):
-    detail = kv.ErrorDetail(reason="FORBIDDEN", message=message, cause=cause)
-    assert Failure(grpc.StatusCode.PERMISSION_DENIED, "", detail).is_unknown_method == is_unknown
-
-
 CALLS = {
     "get": lambda client: client.get("k"),
     "put": lambda client: client.put("k", "v"),
@@ -101,11 +87,7 @@ CALLS = {
     "hit": lambda client: client.counter("k").hit(60),
     "create": lambda client: client.create_keyspace("plain"),
     "ensure": lambda client: client.create_keyspace("plain", if_not_exists=True),
-    "ensure another": lambda client: client.create_keyspace("plain", n=2, if_not_exists=True),
     "create validated": lambda client: client.create_keyspace("new", validator="rule"),
-    "ensure validated": lambda client: client.create_keyspace("validated", validator="rule", if_not_exists=True),
-    "ensure unvalidated": lambda client: client.create_keyspace("validated", if_not_exists=True),
-    "ensure a validator": lambda client: client.create_keyspace("plain", validator="rule", if_not_exists=True),
     "drop": lambda client: client.drop_keyspace("plain"),
 }
 
@@ -115,11 +97,11 @@ CALLS = {
     [
         ("plain", "get", "lost silent TIMEOUT BUSY ok", "ok"),
         ("plain", "get", "lost FORBIDDEN", "Forbidden"),
-        ("plain", "put", "unsent BUSY CLOCK_OFF old NO_OWNER ok", "ok"),
+        ("plain", "put", "unsent BUSY CLOCK_OFF unimplemented NO_OWNER ok", "ok"),
         ("plain", "put", "lost", "NoAnswer maybe"),
         ("plain", "put", "TIMEOUT", "Timeout maybe"),
         ("plain", "put", "BUSY INVALID", "Invalid"),
-        ("plain", "put", "old old old", "Unsupported"),
+        ("plain", "put", "unimplemented unimplemented unimplemented", "Unsupported"),
         ("plain", "delete", "silent", "NoAnswer maybe"),
         ("counters", "delete", "silent ok", "ok"),
         ("counters", "apply", "lost TIMEOUT UNDER_WAY ok", "ok"),
@@ -136,11 +118,11 @@ CALLS = {
         ("plain", "idempotent delete", "lost ok", "ok"),
         ("plain", "idempotent delete_range", "lost", "NoAnswer maybe"),
         ("plain", "keep_ttl", "lost", "NoAnswer maybe"),
-        ("linearizable", "keep_ttl", "old lost ok", "ok"),
+        ("linearizable", "keep_ttl", "unimplemented lost ok", "ok"),
         ("plain", "touch", "lost", "NoAnswer maybe"),
         ("plain", "idempotent touch", "lost ok", "ok"),
         ("linearizable", "touch", "lost NOT_FOUND", "ok"),
-        ("plain", "touch", "old unlisted old", "NotUpgraded"),
+        ("plain", "touch", "unimplemented unlisted unimplemented", "Unsupported"),
         ("linearizable", "apply_and_view", "lost exact", "ok"),
         ("counters", "apply_and_view", "lost ok", "Invalid maybe"),
         ("counters", "hit", "ok", "Invalid maybe"),
@@ -148,19 +130,14 @@ CALLS = {
         ("plain", "create", "NO_LEADER UNCONFIRMED", "Unconfirmed maybe"),
         ("plain", "create", "EXISTS", "Exists"),
         ("plain", "ensure", "lost UNCONFIRMED ok", "ok"),
-        ("plain", "ensure", "lost EXISTS", "ok"),
-        ("plain", "ensure another", "EXISTS", "Exists"),
+        ("plain", "ensure", "lost EXISTS", "Exists"),
         ("plain", "drop", "lost", "NoAnswer maybe"),
         ("plain", "put", "BUSY VALUE_REFUSED", "ValueRefused"),
         ("plain", "put", "INSPECTOR_FAILED", "InspectorFailed"),
         ("plain", "idempotent put", "lost VALUE_REFUSED", "NoAnswer maybe"),
         ("linearizable", "put_if", "TIMEOUT VALUE_REFUSED", "Timeout maybe"),
         ("linearizable", "put", "lost INSPECTOR_FAILED", "NoAnswer maybe"),
-        ("plain", "create validated", "ok", "NotUpgraded maybe"),
         ("plain", "create validated", "UNKNOWN_RESOLVER", "UnknownResolver"),
-        ("plain", "ensure validated", "EXISTS", "ok"),
-        ("plain", "ensure unvalidated", "EXISTS", "ok"),
-        ("plain", "ensure a validator", "EXISTS", "Exists"),
     ],
 )
 def test_a_request_is_sent_again_only_if_that_is_safe(scripted, keyspace, call, answers, outcome):
@@ -258,31 +235,3 @@ def test_a_get_of_many_keys_fails_with_a_key_that_no_retry_can_read(scripted):
     client, _ = scripted("plain", [found("TIMEOUT", "QUARANTINED", b"C")])
     with pytest.raises(errors.Quarantined):
         client.get_many(["a", "b", "c"])
-
-
-@pytest.mark.parametrize("refusal", ["old", "FORBIDDEN"])
-def test_a_node_of_an_earlier_release_gets_one_request_for_each_key(scripted, refusal):
-    client, _ = scripted("plain", [refusal, kv.GetResponse(version={"value": b"A"}), "NOT_FOUND"])
-    assert [record.text for record in client.get_many(["a", "b"])] == ["A", None]
-
-
-def test_the_client_applies_the_prefix_of_a_scan_that_a_node_of_an_earlier_release_ignores(scripted, monkeypatch):
-    keys = [b"a1", b"b1", b"b2", b"b3", b"a2", b"a3", b"a4"]
-
-    class OldScan:
-        def __init__(self, _address, _path, request):
-            request = kv.ScanRequest.FromString(request)
-            self.places = list(range(int(request.next or 0), len(keys)))[: request.limit]
-
-        async def read(self):
-            at = self.places.pop(0)
-            part = kv.ScanResponse(items=[{"partition_key": keys[at]}], count=1, next=b"%d" % (at + 1))
-            return part.SerializeToString()
-
-        def cancel(self):
-            self.places.clear()
-
-    client, _ = scripted("plain", [])
-    monkeypatch.setattr(Threads, "stream", OldScan)
-    scan = client.scan(prefix="a", limit=3)
-    assert ([record.key for record in scan], scan.token) == ([b"a1", b"a2", b"a3"], b"6")

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Client, type Cursor, errors, type FilterOptions, type PresentEntry } from "mks-client";
 import { eventually, newKeyspace, PATIENT, sharedCluster, test } from "./cluster.js";
-import { admin, encoded, FakeNode, kv, refusal } from "./fake-node.js";
+import { encoded, FakeNode, kv } from "./fake-node.js";
 
 const OPEN = { "/state": "open" };
 
@@ -11,7 +11,7 @@ test("a filter is sent as exact JSON", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, PATIENT);
   const sent = async (options: FilterOptions) => {
-    const requests = node.answer("Kv/Scan", encoded(kv.ScanResponse, { filterApplied: true }));
+    const requests = node.answer("Kv/Scan", encoded(kv.ScanResponse, {}));
     await client.scan(options).toArray();
     return kv.ScanRequest.decode(requests[0]).filter?.argument.toString();
   };
@@ -24,35 +24,34 @@ test("a filter is sent as exact JSON", async () => {
 });
 
 for (const method of ["Range", "Scan"] as const) {
-  test(`a ${method.toLowerCase()} keeps its filter over empty pages, and refuses unfiltered ones`, async () => {
+  test(`a ${method.toLowerCase()} keeps its filter over empty pages`, async () => {
     using node = await FakeNode.start();
     using client = new Client(node.address, PATIENT);
-    const page = (keys: string, next: string, filterApplied = true) => {
+    const page = (keys: string, next: string) => {
       const items = [...keys].map((key) => ({ partitionKey: Buffer.from(key) }));
-      const fields = { items, next: Buffer.from(next), filterApplied };
+      const fields = { items, next: Buffer.from(next) };
       return method === "Range" ? encoded(kv.RangeResponse, fields) : encoded(kv.ScanResponse, fields);
     };
-    const pages = [page("", "1"), page("a", "2"), page("x", "3", false), page("", "4"), page("b", "5")];
+    const pages = [page("", "1"), page("a", "2"), page("", "3"), page("b", "4")];
     const requests = node.answer(`Kv/${method}`, ...pages);
     const options = { filter: "own", argument: Buffer.of(255), limit: 2 };
     const cursor = method === "Range" ? client.range("p", options) : client.scan(options);
     assert.equal((await cursor.next()).value?.key.toString(), "a");
-    await assert.rejects(cursor.next(), errors.NotUpgraded);
     assert.equal((await cursor.toArray()).map(({ key }) => key).join(), "b");
     const sent = requests.map((request) => kv[`${method}Request`].decode(request));
-    assert.equal(sent.map(({ next }) => next).join(), ",1,2,2,4");
+    assert.equal(sent.map(({ next }) => next).join(), ",1,2,3");
     for (const { filter } of sent) assert.deepEqual(filter, { plugin: "own", argument: options.argument });
   });
 }
 
-test("a watch keeps its filter, and takes nothing from a node that ignores it", async () => {
+test("a watch keeps its filter when it resumes", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, PATIENT);
-  const notice = (token: string, filterApplied: boolean, excluded: boolean) => {
+  const notice = (token: string, excluded: boolean) => {
     const changes = [{ item: { partitionKey: Buffer.from(token) }, deleted: true, excluded }];
-    return encoded(kv.WatchResponse, { changes, token: Buffer.from(token), filterApplied });
+    return encoded(kv.WatchResponse, { changes, token: Buffer.from(token) });
   };
-  const notices = [notice("a", true, true), notice("x", false, false), notice("b", true, false)];
+  const notices = [notice("a", true), notice("b", false)];
   const requests = node.answer("Kv/Watch", ...notices);
   using watch = client.watch({ where: OPEN });
   const next = async () => {
@@ -60,22 +59,10 @@ test("a watch keeps its filter, and takes nothing from a node that ignores it", 
     return value?.type === "change" && `${value.entry.key} ${value.excluded}`;
   };
   assert.equal(await next(), "a true");
-  await assert.rejects(next, errors.NotUpgraded);
   assert.equal(await next(), "b false");
   const sent = requests.map((request) => kv.WatchRequest.decode(request));
-  assert.equal(sent.map(({ token }) => token).join(), ",a,a");
+  assert.equal(sent.map(({ token }) => token).join(), ",a");
   for (const { filter } of sent) assert.equal(filter?.argument.toString(), JSON.stringify({ where: OPEN }));
-});
-
-test("createKeyspace notices a validator that a node ignores, or that differs", async () => {
-  using node = await FakeNode.start({ resolver: "lww", validator: "rule@1.0.0+0123abcd" });
-  using client = new Client(node.address, PATIENT);
-  node.answer("Admin/CreateKeyspace", encoded(admin.KeyspaceResponse, { keyspace: {} }), refusal("EXISTS"));
-  const create = (validator?: string) => client.createKeyspace("default", { validator, ifNotExists: true });
-  await assert.rejects(create("rule"), { name: "NotUpgraded", mayHaveHappened: true });
-  assert.equal(await create("rule"), false);
-  assert.equal(await create(), false);
-  await assert.rejects(create("other"), errors.Exists);
 });
 
 test("a filter of real nodes selects keys and fields", async () => {

@@ -76,7 +76,7 @@ test("a write that is refused for a removed region continues in another", async 
   using client = new Client([eu.address, us.address], PATIENT);
   await client.get("k");
   form([eu, us], ["gone", "us"]);
-  eu.answer("Kv/Put", refusal("INVALID", 'there is no region "eu"'));
+  eu.answer("Kv/Put", refusal("INVALID", "any text", kv.ErrorCause.ERROR_CAUSE_UNKNOWN_REGION));
   const puts = us.answer("Kv/Put", encoded(kv.WriteResponse, {}));
   await client.put("k", "v");
   assert.equal(kv.PutRequest.decode(puts[0]).options?.region, "us");

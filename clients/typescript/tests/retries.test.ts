@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { Client, errors } from "mks-client";
 import { eventually, PATIENT, test } from "./cluster.js";
-import { BROKEN, encoded, FakeNode, kv, refusal } from "./fake-node.js";
+import { admin, BROKEN, encoded, FakeNode, kv, refusal } from "./fake-node.js";
 
 const WRITTEN = encoded(kv.WriteResponse, { acks: 2 });
 
@@ -55,11 +55,11 @@ test("a write that is stuck holds back those beyond its window, which get their 
   assert.ok(times[120] >= woken);
 });
 
-test("only an error without a cause is judged by its message", async () => {
+test("an unknown call is recognized by its cause, not by its message", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, PATIENT);
   node.answer("Kv/Touch", refusal("FORBIDDEN", "any text", kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL));
-  await assert.rejects(client.touch("k"), errors.NotUpgraded);
+  await assert.rejects(client.touch("k"), errors.Unsupported);
   node.answer("Kv/Touch", refusal("FORBIDDEN", "does not know the method", kv.ErrorCause.ERROR_CAUSE_OTHER));
   await assert.rejects(client.touch("k"), errors.Forbidden);
 });
@@ -105,32 +105,19 @@ test("a batch keeps its successes, and sends only the last postponed item of a k
   await assert.rejects(client.deleteMany(["a", "b"]), { name: "BatchIncomplete", mayHaveHappened: true });
 });
 
-test("a node of an earlier release serves getMany, and refuses new calls as not upgraded", async () => {
+test("a write that can't be repeated stays out of the stream", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, { ...PATIENT, idempotent: true });
-  node.answer("Kv/Get", refusal("NOT_FOUND"));
-  assert.equal((await client.getMany(["a"]))[0].exists, false);
-  node.answer("Kv/ApplyAndView", refusal("FORBIDDEN", "this node does not know the method"));
-  await assert.rejects(client.counter("k").addAndGet(), errors.NotUpgraded);
-  let pipelined = 0;
+  node.answer("Kv/Put", WRITTEN);
   node.handle(
     "Kv/Session",
     (request, call) => {
-      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({
-        id,
-        error: { reason: "INVALID" },
-      }));
-      pipelined += results.length;
+      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({ id, written: { acks: 3 } }));
       call.write(encoded(kv.SessionResponse, { results }));
     },
     encoded(kv.SessionResponse, { welcome: {} }),
   );
-  await eventually("a request has used the stream", async () => {
-    await assert.rejects(client.touch("k"), { name: "NotUpgraded", mayHaveHappened: false });
-    return pipelined > 0;
-  });
-  // A write that can't be repeated stays out of the stream.
-  node.answer("Kv/Put", WRITTEN);
+  await eventually("a request has used the stream", async () => (await client.put("k", "v")).acks === 3);
   assert.equal((await client.options({ idempotent: false }).put("k", "v")).acks, 2);
 });
 
@@ -153,15 +140,12 @@ test("a signal ends running and queued calls, and closing leaves a sent write un
   await assert.rejects(client.get("k"), errors.Closed);
 });
 
-test("the client compares the settings if a node of an earlier release ignores ifNotExists", async () => {
-  using node = await FakeNode.start({ resolver: "own@1.0.0" });
+test("createKeyspace with ifNotExists is repeated after an unknown outcome", async () => {
+  using node = await FakeNode.start();
   using client = new Client(node.address, PATIENT);
-  node.answer("Admin/CreateKeyspace", BROKEN, refusal("EXISTS"));
-  const same = { resolver: "own", ifNotExists: true };
-  assert.equal(await client.createKeyspace("default", same), false);
-  for (const other of [{ n: 2 }, { ttlMs: 1 }, { linearizable: true }, { resolver: "lww" }, { ifNotExists: false }]) {
-    await assert.rejects(client.createKeyspace("default", { ...same, ...other }), errors.Exists);
-  }
+  node.answer("Admin/CreateKeyspace", BROKEN, encoded(admin.KeyspaceResponse, { existed: true }), refusal("EXISTS"));
+  assert.equal(await client.createKeyspace("default", { ifNotExists: true }), false);
+  await assert.rejects(client.createKeyspace("default", { n: 2, ifNotExists: true }), errors.Exists);
 });
 
 test("reads leave the stream after a large answer", async () => {

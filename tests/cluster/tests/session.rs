@@ -43,9 +43,8 @@ pub(crate) fn operation(id: u64, operation: Operation) -> SessionOperation {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_has_the_messages_that_clients_match() {
-    let rules = include_str!("../../../docs/clients/rules.md");
-    let assert_has = |message: &str, text: &str| assert!(message.contains(text) && rules.contains(text), "{message}");
+async fn a_session_has_the_messages_that_released_clients_match() {
+    let assert_has = |message: &str, text: &str| assert!(message.contains(text), "{message}");
     let cluster = Cluster::of(1);
     let (sender, receiver) = mpsc::channel(1);
     let mut kv = kv(&cluster.node(1).client()).await;

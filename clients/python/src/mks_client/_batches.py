@@ -9,7 +9,7 @@ from datetime import datetime
 
 from . import errors
 from ._arguments import Data, Key, expires_ms, to_bytes, to_condition
-from ._calls import Call, Repeat, Scope, get, take_places
+from ._calls import Call, Repeat, Scope, take_places
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes, record_of, written_of
 from ._transport.failures import error_of
@@ -189,11 +189,7 @@ async def get_many(scope: Scope, keys: list[kv.Key]) -> list[Record]:
     waiting, size = deque(enumerate(keys)), _ITEMS_MAX
     while waiting:
         part = dict(waiting.popleft() for _ in range(min(size, len(waiting))))
-        try:
-            read = await _get_some(scope, part)
-        except (errors.Unsupported, errors.Forbidden):
-            # With access control, a node of an earlier release forbids every call that it does not know.
-            read = {at: await get(scope, key) for at, key in part.items()}
+        read = await _get_some(scope, part)
         records |= read
         waiting.extend((at, key) for at, key in part.items() if at not in read)
         # A response has room for few large values, and a rate limit counts every key that was asked for.
@@ -207,7 +203,6 @@ async def _get_some(scope: Scope, keys: dict[int, kv.Key]) -> dict[int, Record]:
     records: dict[int, Record] = {}
     async with scope.turn(request.options):
         call = Call(scope, KV + "GetMany", request, request.options, Repeat.READ)
-        call.has_fallback = True
         while True:
             response = kv.GetManyResponse.FromString(await call.send())
             scope.keep_token(response.session)

@@ -36,8 +36,6 @@ _WRITE_TIMEOUT_MAX = 300.0
 _ANSWER_MARGIN_MAX = 0.5
 _LOOKUP_TIMEOUT = 3.0
 _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
-# The methods for which nodes of an earlier release cause `NotUpgraded`.
-_RECENT = {KV + "ApplyAndView", KV + "ApplyIf", KV + "ApplyKeepingTtl", KV + "Touch", KV + "PutKeepingTtl"}
 # A write that has had no effect gets a new id when its own is this many seconds old: before its first attempt, and
 # before a later one.
 _FIRST_ID_AGE_MAX = 0.002
@@ -180,8 +178,6 @@ class Call:
         """After `NotFound`: the node's details, with the context and the session token."""
         self.stages = 1
         """How many times a node applies the deadline within this request."""
-        self.has_fallback = False
-        """True: raise `Unsupported` at the first node that does not know the call."""
 
     async def send(self) -> bytes:
         """Returns the encoded response."""
@@ -193,8 +189,6 @@ class Call:
                 address = await self._search.next()
         except errors.Error as error:
             final = error if await self._is_final(error) else self.unknown or error
-            if isinstance(final, errors.Unsupported) and self._path in _RECENT:
-                final = errors.NotUpgraded(*final.args)
             final.request_id = self.request_id
             raise final from None
         finally:
@@ -212,18 +206,15 @@ class Call:
 
     async def try_again(self, error: errors.Error) -> bool:
         """Notes the error of the last attempt. Returns true if another attempt is safe, and may help."""
-        if isinstance(error, errors.Unsupported):
-            if self.has_fallback:
-                return False
-        elif isinstance(error, errors.UnknownKeyspace):
+        if isinstance(error, errors.UnknownKeyspace):
             # An owner may not have heard of a new keyspace yet.
             return self._search.leave_route()
-        elif self._has_stale_region():
+        if self._has_stale_region():
             # No attempt has had an effect, so the next one counts as the first, and may name another region.
             self._search.failed(self._address, error)
             self._address = ""
             return True
-        elif not (error.is_transient or isinstance(error, errors.Unconfirmed)):
+        if not (error.is_transient or isinstance(error, errors.Unconfirmed | errors.Unsupported)):
             return False
         self._search.failed(self._address, error)
         if not error.may_have_happened:

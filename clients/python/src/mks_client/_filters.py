@@ -7,7 +7,6 @@ from collections.abc import Set as AbstractSet
 from decimal import Decimal
 from typing import TypeAlias
 
-from . import errors
 from ._arguments import Data, checked, to_bytes, to_plugin
 from ._proto import kv
 
@@ -37,17 +36,6 @@ def to_filter(
     if fields is not None:
         selection["fields"] = _pointers(fields)
     return kv.Filter(argument=_json(selection).encode()) if selection else None
-
-
-def check_applied(
-    request: kv.RangeRequest | kv.ScanRequest | kv.WatchRequest,
-    response: kv.RangeResponse | kv.ScanResponse | kv.WatchResponse,
-) -> None:
-    """Refuses the response of a node that has ignored the filter. Its keys would pass for matches."""
-    if request.HasField("filter") and not response.filter_applied:
-        raise errors.NotUpgraded(
-            "the node runs an earlier release, which ignores filters. Its answer was dropped; upgrade all nodes"
-        )
 
 
 def _conditions(where: Where) -> dict[str, object]:

@@ -66,44 +66,9 @@ def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
 
 async def create(scope: Scope, wanted: admin.KeyspaceDefinition, *, if_not_exists: bool) -> bool:
     request = admin.CreateKeyspaceRequest(keyspace=wanted, if_not_exists=if_not_exists)
-    try:
-        created = await _change(scope, "CreateKeyspace", request, Repeat.ONCE if if_not_exists else Repeat.NEVER)
-    except errors.Exists:
-        # A node of an earlier release ignores `if_not_exists`.
-        if if_not_exists and _fits(wanted, await replace(scope, keyspace=wanted.name).definition()):
-            return False
-        raise
-    _check_settings(wanted, created.keyspace, created.kind)
+    created = await _change(scope, "CreateKeyspace", request, Repeat.ONCE if if_not_exists else Repeat.NEVER)
     scope.data_types.pop(wanted.name, None)
     return not created.existed
-
-
-def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDefinition, kind: str) -> None:
-    """A node of an earlier release ignores the settings that it does not know."""
-    if wanted.linearizable and not created.linearizable:
-        error = errors.NotUpgraded(
-            f"the keyspace {wanted.name!r} was created, but is not linearizable, because the node runs an earlier "
-            "release. Drop it, upgrade all nodes, and create it again"
-        )
-    elif wanted.validator and not created.validator:
-        error = errors.NotUpgraded(
-            f"the keyspace {wanted.name!r} exists, but accepts any value, because the node runs an earlier release. "
-            "Upgrade all nodes, and set the validator with `mks keyspace alter`"
-        )
-    elif wanted.deletes == admin.DELETES_ERASE and not kind:
-        error = errors.NotUpgraded(
-            f"the keyspace {wanted.name!r} exists, but its deletes don't erase, because the node runs an earlier "
-            "release. Upgrade all nodes, and use `mks keyspace alter`"
-        )
-    elif wanted.regions > 1 and not created.regions:
-        error = errors.NotUpgraded(
-            f"the keyspace {wanted.name!r} exists, but not in {wanted.regions} regions, because the node runs an "
-            "earlier release. Upgrade all nodes, add the regions, and use `mks keyspace alter`"
-        )
-    else:
-        return
-    error.may_have_happened = True
-    raise error
 
 
 async def drop(scope: Scope, name: str, *, if_exists: bool) -> bool:
@@ -128,18 +93,3 @@ async def _change(
     except errors.NoAnswer as error:
         error.args = (str(error).replace("Read the key", "Call list_keyspaces()"),)
         raise
-
-
-def _names(name: str, plugin: str) -> bool:
-    return name in (plugin, plugin.partition("@")[0])
-
-
-def _fits(wanted: admin.KeyspaceDefinition, found: admin.KeyspaceDefinition) -> bool:
-    """The rule of `CreateKeyspaceRequest.if_not_exists`."""
-    return (
-        _names(wanted.data_type or wanted.resolver or "lww", found.data_type or found.resolver)
-        and (not wanted.validator or _names(wanted.validator, found.validator))
-        and bool(wanted.data_type) == bool(found.data_type)
-        and (wanted.linearizable, wanted.ttl_ms) == (found.linearizable, found.ttl_ms)
-        and all(getattr(wanted, name) in (0, getattr(found, name)) for name in ("n", "regions", "r", "w", "durability"))
-    )

@@ -7,7 +7,6 @@ from typing import Generic, TypeAlias, TypeVar
 
 from . import errors
 from ._calls import Call, Repeat, Scope
-from ._filters import check_applied
 from ._proto import kv
 from ._records import Record, record_of
 from ._transport.nodes import Search
@@ -125,7 +124,6 @@ class Range(AsyncCursor[Record]):
         async with self._scope.turn(request.options):
             call = Call(self._scope, KV + "Range", request, request.options, Repeat.READ, request.key)
             page = kv.RangeResponse.FromString(await call.send())
-        check_applied(request, page)
         request.next = page.next
         if self._left is not None:
             self._left -= len(page.items)
@@ -152,16 +150,6 @@ class _Resuming(AsyncCursor[T]):
         stream, self._stream = self._stream, None
         if stream:
             stream.cancel()
-
-    def _check_filter(
-        self, request: kv.ScanRequest | kv.WatchRequest, response: kv.ScanResponse | kv.WatchResponse
-    ) -> None:
-        try:
-            check_applied(request, response)
-        except errors.NotUpgraded:
-            # The stream is now ahead of the token.
-            self._drop_stream()
-            raise
 
     async def _receive(self, method: str, request: kv.ScanRequest | kv.WatchRequest) -> bytes | None:
         """The next message, or None if the cursor was closed. `request` must have the latest token."""
@@ -210,16 +198,10 @@ class Scan(_Resuming[Record]):
         if (message := await self._receive("Scan", request)) is None:
             return
         part = kv.ScanResponse.FromString(message)
-        self._check_filter(request, part)
         request.next = part.next
-        # A node of an earlier release ignores the prefix.
-        items = [item for item in part.items if item.partition_key.startswith(request.prefix)]
-        if request.HasField("limit"):
-            request.limit = max(0, request.limit - len(items))
-            if len(items) < len(part.items):
-                # That node has counted the other keys towards the limit, and would end the stream too early.
-                self._drop_stream()
-        self._queue.extend([*(record_of(item, item.record) for item in items), _Position(part.next)])
+        if self._has_limit:
+            request.limit = max(0, request.limit - len(part.items))
+        self._queue.extend([*(record_of(item, item.record) for item in part.items), _Position(part.next)])
         self._is_complete = not part.next or self._is_at_limit()
 
 
@@ -233,7 +215,6 @@ class Watch(_Resuming[Event]):
         if (message := await self._receive("Watch", self._request)) is None:
             return
         notice = kv.WatchResponse.FromString(message)
-        self._check_filter(self._request, notice)
         if notice.reset:
             self._queue.append(Reset(notice.partition))
         for change in notice.changes:

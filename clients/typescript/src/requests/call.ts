@@ -43,8 +43,6 @@ export interface Plan<Request, Response> {
   key?: kv.Key;
   /** How many times a node applies the deadline within this request. */
   stages?: number;
-  /** True: throw `Unsupported` at the first node that does not know the method. */
-  hasFallback?: boolean;
   /** Makes the response for an absent key, instead of the error `NotFound`. */
   absent?: (detail: kv.ErrorDetail) => Response;
 }
@@ -120,14 +118,13 @@ export class Call<Request, Response> {
   /** Notes the error of the last attempt. Returns true if another attempt is safe, and may help. */
   async tryAgain(error: errors.MksError): Promise<boolean> {
     const { nodes, keyspace } = this.#scope;
-    const { hasFallback } = this.#plan;
     if (this.#link && this.#hasStaleRegion()) {
       // No attempt has had an effect, so the next one counts as the first, and may name another region.
       this.#search.failed(this.#link, error);
       this.#link = undefined;
       return true;
     }
-    if (!nodes.mayServeAfter(error, keyspace) || (hasFallback && error instanceof errors.Unsupported)) return false;
+    if (!nodes.mayServeAfter(error, keyspace)) return false;
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
     this.#unknown = error;
@@ -232,11 +229,7 @@ export class Call<Request, Response> {
 
   /** The error of the whole request. It says "nothing was changed" only if no earlier attempt can still succeed. */
   async #outcomeAfter(last: errors.MksError): Promise<errors.MksError> {
-    if (!this.#unknown) {
-      return last instanceof errors.Unsupported && this.#plan.method.isNew
-        ? new errors.NotUpgraded(last.message)
-        : last;
-    }
+    if (!this.#unknown) return last;
     // A linearizable keyspace records that it has rejected a retry, so no other attempt can succeed afterwards.
     const isRecorded =
       last instanceof errors.ConditionFailed ||

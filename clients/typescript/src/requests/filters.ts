@@ -3,7 +3,6 @@
 import { isDate, isSet } from "node:util/types";
 import { type Checks, check, type Data, described, isPlainObject, toList } from "../arguments.js";
 import { quoted } from "../entries.js";
-import { NotUpgraded } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 
 /** A `Date` stands for its ISO text, as in `JSON.stringify`. */
@@ -56,14 +55,6 @@ export function toFilter({ where, fields, filter, argument }: FilterOptions): kv
   if (fields !== undefined) selection.fields = toPointers(fields);
   if (Object.keys(selection).length === 0) return undefined;
   return { plugin: "", argument: Buffer.from(exactJson(selection, "where")) };
-}
-
-/** Refuses the response of a node that has ignored the filter. Its keys would pass for matches. */
-export function checkApplied(request: { filter?: kv.Filter }, response: { filterApplied: boolean }): void {
-  if (!request.filter || response.filterApplied) return;
-  throw new NotUpgraded(
-    "the node runs an earlier release, which ignores filters. Its answer was dropped; upgrade all nodes",
-  );
 }
 
 function checkedConditions(where: Where): Where {

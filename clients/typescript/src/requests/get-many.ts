@@ -1,13 +1,12 @@
 // Reads of many keys.
 
 import { type Entry, entryOf } from "../entries.js";
-import { type MksError, Unsupported } from "../errors.js";
+import type { MksError } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { errorOf } from "../transport/failures.js";
 import { Kv } from "../transport/methods.js";
 import { ITEMS_MAX } from "./batches.js";
 import { Call } from "./call.js";
-import { get } from "./keys.js";
 import { inTurn, readOptions, type Scope } from "./scope.js";
 
 export async function getMany(scope: Scope, keys: kv.Key[]): Promise<Entry[]> {
@@ -16,12 +15,7 @@ export async function getMany(scope: Scope, keys: kv.Key[]): Promise<Entry[]> {
   let size = ITEMS_MAX;
   while (waiting.length > 0) {
     const part = waiting.splice(-size);
-    try {
-      await inTurn(scope, () => getSome(scope, part, found));
-    } catch (error) {
-      if (!(error instanceof Unsupported)) throw error;
-      for (const key of part) found.set(key, await get(scope, key));
-    }
+    await inTurn(scope, () => getSome(scope, part, found));
     const unread = part.filter((key) => !found.has(key));
     waiting.push(...unread);
     // A response holds few large values, and a rate limit counts every key that was asked for.
@@ -34,14 +28,7 @@ export async function getMany(scope: Scope, keys: kv.Key[]): Promise<Entry[]> {
 async function getSome(scope: Scope, keys: kv.Key[], found: Map<kv.Key, Entry>): Promise<void> {
   const options = readOptions(scope);
   const request = { keys, options };
-  const call = new Call(scope, {
-    method: Kv.getMany,
-    request,
-    repeat: "read",
-    key: keys[0],
-    options,
-    hasFallback: true,
-  });
+  const call = new Call(scope, { method: Kv.getMany, request, repeat: "read", key: keys[0], options });
   for (;;) {
     const { results } = await call.send();
     const failed = new Map<kv.Key, MksError>();

@@ -1,14 +1,13 @@
 // Creates, lists and drops keyspaces.
 
 import { type Checks, check, must } from "../arguments.js";
-import { quoted } from "../entries.js";
-import { Exists, NotUpgraded, UnknownKeyspace } from "../errors.js";
+import { UnknownKeyspace } from "../errors.js";
 import { Deletes, type KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import { Durability } from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
 import { Admin } from "../transport/methods.js";
 import { now } from "../waiting.js";
-import { definitionOf, send } from "./call.js";
+import { send } from "./call.js";
 import type { Scope } from "./scope.js";
 
 export interface KeyspaceSettings extends Quorums {
@@ -76,51 +75,13 @@ export async function create(scope: Scope, given: CreateKeyspaceOptions): Promis
   const deletes = given.deletes ? DELETES[given.deletes] : Deletes.DELETES_UNSPECIFIED;
   const plugins = { resolver, dataType, validator, deletes };
   const settings = { n, regions, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
-  const { existed, keyspace, kind } = await send(ifNotExists ? scope : patient(scope), {
+  const { existed } = await send(ifNotExists ? scope : patient(scope), {
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
     repeat: ifNotExists ? "deduplicated" : "never",
-  }).catch(async (error) => {
-    // A node of an earlier release ignores `ifNotExists`.
-    const found = ifNotExists && error instanceof Exists && (await definitionOf(scope));
-    if (found && fits(settings, found)) return { existed: true, keyspace: found, kind: "" };
-    throw error;
   });
   scope.nodes.created.set(scope.keyspace, now());
-  if (validator && !keyspace?.validator) {
-    throw ignored(scope, "accepts any value", "set the validator with `mks keyspace alter`");
-  }
-  if (given.deletes === "erase" && !kind) throw ignored(scope, "its deletes don't erase", "use `mks keyspace alter`");
-  if ((regions ?? 0) > 1 && !keyspace?.regions) {
-    throw ignored(scope, `not in ${regions} regions`, "add the regions before you use `mks keyspace alter`");
-  }
   return !existed;
-}
-
-/** A node of an earlier release ignores the settings that it does not know. */
-function ignored({ keyspace }: Scope, lack: string, remedy: string): NotUpgraded {
-  const error = new NotUpgraded(
-    `the keyspace ${quoted(keyspace)} exists, but ${lack}, because the node runs an earlier release. ` +
-      `Upgrade all nodes, and ${remedy}`,
-  );
-  error.mayHaveHappened = true;
-  return error;
-}
-
-function names(name = "", plugin = ""): boolean {
-  return [plugin, plugin.split("@")[0]].includes(name);
-}
-
-/** The rule of `CreateKeyspaceRequest.if_not_exists`. */
-function fits(wanted: Partial<KeyspaceDefinition>, found: KeyspaceDefinition): boolean {
-  return (
-    names(wanted.dataType ?? wanted.resolver ?? "lww", found.dataType || found.resolver) &&
-    (!wanted.validator || names(wanted.validator, found.validator)) &&
-    Boolean(wanted.dataType) === Boolean(found.dataType) &&
-    Boolean(wanted.linearizable) === Boolean(found.linearizable) &&
-    (wanted.ttlMs ?? 0n) === (found.ttlMs ?? 0n) &&
-    (["n", "regions", "r", "w", "durability"] as const).every((name) => !wanted[name] || wanted[name] === found[name])
-  );
 }
 
 export async function drop(scope: Scope, { ifExists }: DropKeyspaceOptions): Promise<boolean> {

@@ -7,7 +7,7 @@ import { CALL, type CallOptions } from "../options.js";
 import { Kv } from "../transport/methods.js";
 import { send } from "./call.js";
 import { Cursor, resuming } from "./cursor.js";
-import { checkApplied, FILTER, type FilterOptions, toFilter } from "./filters.js";
+import { FILTER, type FilterOptions, toFilter } from "./filters.js";
 import { readOptions, regionOf, type Scope } from "./scope.js";
 
 const PAGE_ITEMS_MAX = 1_000;
@@ -112,7 +112,6 @@ export function range(scope: Scope, key: kv.Key, given: RangeOptions): Cursor<Pr
     while (left > 0) {
       if (left < Infinity) request.limit = Math.min(left, PAGE_ITEMS_MAX);
       const page = await send(scope, { method: Kv.range, request, repeat: "read", key, options: request.options });
-      checkApplied(request, page);
       request.next = page.next;
       left = page.next.length > 0 ? left - page.items.length : 0;
       yield { items: page.items.map(listed), token: page.next };
@@ -132,24 +131,18 @@ export function scan(scope: Scope, given: ScanOptions): Cursor<PresentEntry> {
     filter: toFilter(given),
     options: readOptions(scope),
   });
-  const { prefix, options } = request;
+  const { options } = request;
   return new Cursor(scope, request.next, async function* (scope) {
     if (scope.session && options) options.session = scope.session.token;
     const nameRegion = () => {
       if (options) options.region = regionOf(scope);
     };
-    while (request.limit !== 0n) {
-      for await (const part of resuming(scope, Kv.scan, request, nameRegion)) {
-        checkApplied(request, part);
-        // A node of an earlier release ignores the prefix.
-        const items = part.items.filter((item) => prefix.equals(item.partitionKey.subarray(0, prefix.length)));
-        request.next = part.next;
-        if (request.limit !== undefined) request.limit -= BigInt(items.length);
-        yield { items: items.map(listed), token: part.next };
-        if (part.next.length === 0 || request.limit === 0n) return;
-        // That node has counted the other keys towards the limit, and would end the stream too early.
-        if (request.limit !== undefined && items.length < part.items.length) break;
-      }
+    if (request.limit === 0n) return;
+    for await (const { items, next } of resuming(scope, Kv.scan, request, nameRegion)) {
+      request.next = next;
+      if (request.limit !== undefined) request.limit -= BigInt(items.length);
+      yield { items: items.map(listed), token: next };
+      if (next.length === 0 || request.limit === 0n) return;
     }
   });
 }
@@ -179,7 +172,6 @@ export function watch(scope: Scope, given: WatchOptions): Cursor<WatchEvent> {
   let isLive = false;
   return new Cursor<WatchEvent>(scope, request.token, async function* (scope) {
     for await (const notice of resuming(scope, Kv.watch, request)) {
-      checkApplied(request, notice);
       const { partition, reset, changes, token, live } = notice;
       const items: WatchEvent[] = reset ? [{ type: "reset", partition }] : [];
       for (const { item, written, excluded } of changes) {

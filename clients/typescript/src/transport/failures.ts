@@ -35,7 +35,7 @@ export class Failure {
 
   static ofDetail(detail: kv.ErrorDetail): Failure {
     // With access control, a node forbids every method that it does not know.
-    const isUnknown = detail.reason === "FORBIDDEN" && causeOf(detail) === kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL;
+    const isUnknown = detail.reason === "FORBIDDEN" && detail.cause === kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL;
     return isUnknown ? new Failure("unsupported", detail.message) : new Failure("refused", detail.message, detail);
   }
 
@@ -50,7 +50,7 @@ export class Failure {
   }
 
   get cause(): kv.ErrorCause | undefined {
-    return this.detail && causeOf(this.detail);
+    return this.detail?.cause;
   }
 
   /** Whether the node has shown that it is alive. */
@@ -68,16 +68,6 @@ export class Failure {
     if (this.kind === "unsent" || !request.isWrite) return new errors.Unreachable(message);
     return new errors.NoAnswer(`no answer from ${message}; the write may have happened. Read to find out`);
   }
-}
-
-/** Nodes up to 0.3.0 name no cause, so their messages must show it. Stays unspecified if they don't. */
-function causeOf({ cause, reason, message }: kv.ErrorDetail): kv.ErrorCause {
-  if (cause !== kv.ErrorCause.ERROR_CAUSE_UNSPECIFIED) return cause;
-  if (reason === "INVALID" && message.startsWith("there is no region ")) {
-    return kv.ErrorCause.ERROR_CAUSE_UNKNOWN_REGION;
-  }
-  const isUnknownCall = reason === "FORBIDDEN" && message.includes("does not know the method");
-  return isUnknownCall ? kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL : cause;
 }
 
 export const SILENT = new Failure("silent", "the node did not answer in time");

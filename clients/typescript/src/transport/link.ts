@@ -1,6 +1,5 @@
 // A connection to one node, with what its calls and probes have shown. A probe is a gRPC health check.
 
-import { ErrorCause } from "../generated/mks/v1/kv.js";
 import { after, type Cancel, Flag, now } from "../waiting.js";
 import { Connection, type Done } from "./connection.js";
 import { Failure, SILENT } from "./failures.js";
@@ -117,17 +116,7 @@ export class Link {
   #send<Response>(method: Method<never, Response>, request: Uint8Array, done: Done<Response>): Cancel {
     const slot = request.length <= OPERATION_BYTES_MAX && method.session;
     const pipeline = slot && this.#openPipeline();
-    if (!pipeline) return this.connection.unary(method, request, done);
-    let cancel = pipeline.call<Response>(slot, request, (answer) => {
-      // A node calls an operation invalid if it does not know it. A unary call then fails as `Unsupported`.
-      const isInvalid = answer instanceof Failure && answer.detail?.reason === "INVALID";
-      if (method.isNew && isInvalid && answer.cause !== ErrorCause.ERROR_CAUSE_OTHER) {
-        cancel = this.connection.unary(method, request, done);
-      } else {
-        done(answer);
-      }
-    });
-    return () => cancel();
+    return pipeline ? pipeline.call(slot, request, done) : this.connection.unary(method, request, done);
   }
 
   /** The pipeline if it is open. One is opened in the background when requests follow each other closely. */

@@ -10,8 +10,6 @@ interface Traits<Response> {
   valueBytes?(response: Response): number;
   /** Whether a late call may also go to a second node. */
   readonly isHedged?: boolean;
-  /** Whether nodes of release 0.2 lack the method. */
-  readonly isNew?: boolean;
 }
 
 export type Slot = readonly [operation: number, result: keyof kv.SessionResult];
@@ -58,20 +56,11 @@ export const Kv = {
   putIf: ofKv("PutIf", kv.PutIfRequest, kv.WriteResponse, { session: [9, "written"] }),
   deleteIf: ofKv("DeleteIf", kv.DeleteIfRequest, kv.WriteResponse, { session: [10, "written"] }),
   batchIf: ofKv("BatchIf", kv.BatchIfRequest, kv.BatchResponse, { session: [11, "batch"] }),
-  applyAndView: ofKv("ApplyAndView", kv.ApplyAndViewRequest, kv.ApplyResponse, {
-    session: [12, "applied"],
-    isNew: true,
-  }),
-  applyIf: ofKv("ApplyIf", kv.ApplyIfRequest, kv.ApplyResponse, { session: [15, "applied"], isNew: true }),
-  applyKeepingTtl: ofKv("ApplyKeepingTtl", kv.ApplyKeepingTtlRequest, kv.ApplyResponse, {
-    session: [16, "applied"],
-    isNew: true,
-  }),
-  touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"], isNew: true }),
-  putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, {
-    session: [14, "written"],
-    isNew: true,
-  }),
+  applyAndView: ofKv("ApplyAndView", kv.ApplyAndViewRequest, kv.ApplyResponse, { session: [12, "applied"] }),
+  applyIf: ofKv("ApplyIf", kv.ApplyIfRequest, kv.ApplyResponse, { session: [15, "applied"] }),
+  applyKeepingTtl: ofKv("ApplyKeepingTtl", kv.ApplyKeepingTtlRequest, kv.ApplyResponse, { session: [16, "applied"] }),
+  touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"] }),
+  putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, { session: [14, "written"] }),
   // A page can have megabytes, which would delay the other results of a `Kv.Session`.
   range: ofKv("Range", kv.RangeRequest, kv.RangeResponse, { isHedged: true }),
   getMany: ofKv("GetMany", kv.GetManyRequest, kv.GetManyResponse),

@@ -28,7 +28,7 @@ const tolerated = (delay: number) => 1.5 * delay + JITTER;
 
 export interface ProbeAnswer {
   isReady: boolean;
-  /** The round trip from the node to its nearest peer. Zero from earlier releases. */
+  /** The round trip from the node to its nearest peer. */
   peerDelay: number;
 }
 

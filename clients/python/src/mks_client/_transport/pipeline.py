@@ -56,8 +56,6 @@ _BLOCKED = 0.1
 # The seconds for which a stream that has ended waits for its real status, and the interval at which it polls.
 _STATUS_WAIT = 0.25
 _STATUS_POLL = 0.002
-# The message with which a stopping node up to 0.3.0 ends a stream. Later ones name a cause.
-_STOPPING = "this node is stopping; ask another node"
 
 _Request, _Response = envelope("SessionRequest"), envelope("SessionResponse")
 
@@ -195,7 +193,7 @@ class _Stream:
         if self._status is None and finish(call.code()) != grpc.StatusCode.INTERNAL:
             self._status = finish(call.details()) or "the stream has ended"
             detail = detail_of(finish(call.trailing_metadata()))
-            self._is_stopping = detail.cause == kv.ERROR_CAUSE_STOPPING if detail else self._status == _STOPPING
+            self._is_stopping = detail is not None and detail.cause == kv.ERROR_CAUSE_STOPPING
 
     def _receive(self, response: Any) -> None:
         self._window = self._window or response.welcome.window

@@ -42,12 +42,6 @@ _BROKEN = {
     grpc.StatusCode.INTERNAL,
     grpc.StatusCode.UNKNOWN,
 }
-# Nodes up to 0.3.0 name no cause of an error. These are the beginnings of their messages.
-_RELEASED_CAUSES = [
-    ("FORBIDDEN", "permission denied: this node does not know the method", kv.ERROR_CAUSE_UNKNOWN_CALL),
-    ("INVALID", "the operation is not put, get, ", kv.ERROR_CAUSE_UNKNOWN_CALL),
-    ("INVALID", "there is no region ", kv.ERROR_CAUSE_UNKNOWN_REGION),
-]
 
 log = logging.getLogger("mks_client")
 
@@ -84,10 +78,7 @@ class Failure:
 
     @property
     def cause(self) -> "kv.ErrorCause":
-        if (detail := self.detail) is None:
-            return kv.ERROR_CAUSE_UNSPECIFIED
-        told = (one for why, text, one in _RELEASED_CAUSES if detail.reason == why and detail.message.startswith(text))
-        return detail.cause or next(told, kv.ERROR_CAUSE_OTHER)
+        return kv.ERROR_CAUSE_UNSPECIFIED if self.detail is None else self.detail.cause
 
     @property
     def is_unknown_method(self) -> bool:

@@ -46,7 +46,7 @@ def _tolerated(delay: float) -> float:
 class ProbeAnswer:
     is_ready: bool
     peer_delay: float = 0.0
-    """The round trip from the node to its nearest peer. Zero from earlier releases."""
+    """The round trip from the node to its nearest peer."""
 
 
 class State(IntEnum):
