@@ -192,7 +192,7 @@ fn failure(container: &ContainerStatus) -> Option<String> {
         .filter(|waiting| !matches!(waiting.reason.as_deref(), None | Some("ContainerCreating" | "PodInitializing")));
     let last = || container.last_state.as_ref()?.terminated.as_ref();
     let backs_off = waiting.is_some_and(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
-    let text = match state.terminated.as_ref().or_else(|| last().filter(|_| backs_off)) {
+    let text = match state.terminated.as_ref().or_else(|| if backs_off { last() } else { None }) {
         Some(ended) if ended.exit_code == 0 => return None,
         Some(ended) => ended.message.clone().or(ended.reason.clone()),
         None => waiting?.message.clone().or(waiting?.reason.clone()),

@@ -68,7 +68,7 @@ pub(super) async fn fetch(client: &Client) -> EngineCounters {
 impl EngineCounters {
     /// The engine work since `earlier`. `owner_writes` is the number of replica writes in that interval.
     pub(super) fn since(self, earlier: &Self, owner_writes: u64) -> Self {
-        let comparable = earlier.work.as_ref().filter(|_| self.nodes == earlier.nodes);
+        let comparable = if self.nodes == earlier.nodes { earlier.work.as_ref() } else { None };
         let work = self.work.as_ref().zip(comparable).map(|(now, then)| {
             let fsyncs = now.fsyncs.saturating_sub(then.fsyncs);
             EngineWork {

@@ -282,7 +282,7 @@ impl Report {
                 rows.add_row([
                     format!("{store} {number}{}", if is_best { " (best)" } else { "" }),
                     format!("{:.0}", window.ops_per_s),
-                    tenths(window.server_cpu_us_per_op.filter(|_| window.operations > 0)),
+                    tenths(if window.operations > 0 { window.server_cpu_us_per_op } else { None }),
                     ms(window.p50_us),
                     ms(window.p99_us),
                     window.errors.to_string(),
@@ -314,7 +314,9 @@ impl Report {
             if let Some(ratio) = ratio {
                 let _ = writeln!(text, "  mks has {ratio:.2} x its rate");
             }
-            if let Some(ratio) = ratio_to_best.filter(|_| report.windows.len() > 1) {
+            if report.windows.len() > 1
+                && let Some(ratio) = ratio_to_best
+            {
                 let _ = writeln!(text, "  and {ratio:.2} x that of its best window, {:.0}", report.best_ops_per_s);
             }
             if report.settings.conditional {
@@ -339,7 +341,7 @@ impl Report {
     }
 
     fn store_row(&self, store: String) -> [String; 8] {
-        let cpu = |us: Option<f64>| tenths(us.filter(|_| self.operations > 0));
+        let cpu = |us: Option<f64>| tenths(if self.operations > 0 { us } else { None });
         let resident = self.servers.iter().filter_map(|server| server.resident_bytes).max();
         [
             store,

@@ -162,7 +162,10 @@ impl Client {
     /// A retry that names a region asks only there for earlier attempts. So it names none if an earlier attempt may
     /// have gone elsewhere.
     pub(crate) fn name_write_region(&self, options: &mut WriteOptions) {
-        let Some(region) = self.region().filter(|_| options.region.is_empty()) else { return };
+        if !options.region.is_empty() {
+            return;
+        }
+        let Some(region) = self.region() else { return };
         let id = &options.request_id[..];
         let is_fixed = region == self.configured_region && self.fallback_region.is_empty();
         if options.retried && !is_fixed && !self.regions_of_ids.went_to(id, &region) {
@@ -354,7 +357,7 @@ impl Client {
                     let refused = Error::from(status.clone());
                     // An earlier attempt may have applied the change, even if this node rejected it. Then report the
                     // earlier error.
-                    return Err(ambiguous.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
+                    return Err(if refused.may_have_happened() { refused } else { ambiguous.unwrap_or(refused) });
                 }
             }
             let (attempt, error) = unanswered(address, status.as_ref(), waited, change);

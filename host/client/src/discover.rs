@@ -85,7 +85,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let spare = self.region().filter(|_| !is_named).map(|region| (region, request.clone()));
+        let spare = if is_named { None } else { self.region().map(|region| (region, request.clone())) };
         let error = match send(request).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,

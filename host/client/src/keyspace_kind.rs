@@ -25,7 +25,9 @@ impl Client {
             | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { condition: Some(_), .. })
             | Operation::Touch(TouchRequest { condition: Some(_), .. })
             | Operation::PutKeepingTtl(PutKeepingTtlRequest { condition: Some(_), .. }) => {
-                if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {
+                if let Some(routes) = routes
+                    && self.known_kind(operation, Some(routes)).is_none()
+                {
                     routes.outdated.notify_one();
                 }
                 Some(KeyspaceKind::Linearizable)

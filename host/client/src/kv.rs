@@ -116,7 +116,9 @@ impl Client {
         let routes = self.routes();
         let links = self.choose(routes.as_deref(), Needs::default()).await;
         let page = self.dispatch(Retry::Write, Change::Data, deadline, &links, ask).await?;
-        if let Some(token) = session.as_mut().filter(|_| !page.session.is_empty()) {
+        if !page.session.is_empty()
+            && let Some(token) = &mut session
+        {
             **token = Bytes::copy_from_slice(&page.session);
         }
         Ok(page)
@@ -333,7 +335,7 @@ impl Client {
         let kind = self.kind_of(&operation, routes.as_deref());
         // The request id is made only after this wait. Nodes take an old id for that of a retry.
         let may_be_linearizable = retry != Retry::Read && kind != Some(KeyspaceKind::Plain);
-        let keys = keys_of(&operation).filter(|_| may_be_linearizable).collect();
+        let keys = if may_be_linearizable { keys_of(&operation).collect() } else { Vec::new() };
         let _places = self.queues.admit_write(keys, timeout_of(deadline)).await?;
         let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
@@ -363,9 +365,9 @@ impl Client {
                 _ => Box::pin(self.call_resending(plan, None)).await,
             }
         });
-        let answer = match links.first_chunk().filter(|_| needs.is_hedged) {
-            Some(pair) => self.hedging.read(&operation, *pair, attempts).await?,
-            None => attempts.await?,
+        let answer = match links.first_chunk() {
+            Some(pair) if needs.is_hedged => self.hedging.read(&operation, *pair, attempts).await?,
+            _ => attempts.await?,
         };
         if let Some(token) = &mut session
             && let Answer::Written(WriteResponse { session, .. })

@@ -20,7 +20,7 @@ pub(super) fn conclude_restore(spec: &Spec, seen: &Seen, cluster: &Cluster) -> O
         return None;
     }
     let Some(job) = &seen.job else {
-        let marked = marks(seen, Restore::Cancelled).filter(|_| spec.restore_from.is_none());
+        let marked = if spec.restore_from.is_none() { marks(seen, Restore::Cancelled).collect() } else { Vec::new() };
         return Phase::Restoring.act("cancelling the restore", marked);
     };
     // The Job of an earlier store with this name says nothing about this one.

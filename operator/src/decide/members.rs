@@ -97,7 +97,10 @@ pub(super) fn grow(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decisi
 pub(super) fn shrink(spec: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decision> {
     let up = cluster.with(MemberState::Up);
     let can = spec.size >= cluster.copies && cluster.members.values().all(|member| member.is_alive);
-    let surplus = up.get(spec.size..).filter(|_| can)?;
+    if !can {
+        return None;
+    }
+    let surplus = up.get(spec.size..)?;
     Phase::Scaling
         .act(format!("removing {}", nodes(surplus)), change(cluster, surplus.iter().copied().map(ChangeRequest::Leave)))
 }
@@ -129,8 +132,8 @@ fn change(cluster: &Cluster, requests: impl IntoIterator<Item = ChangeRequest>) 
 
 /// Requests a zone for a member that has none. A zone is set only once, so rescheduling a pod moves no data.
 fn assign_zone(seen: &Seen, cluster: &Cluster, number: Number) -> Option<ChangeRequest> {
-    let zone = seen.pods.get(&number)?.zone.clone().filter(|_| !cluster.members[&number].has_zone)?;
-    Some(ChangeRequest::Place(number, zone))
+    let zone = seen.pods.get(&number)?.zone.clone()?;
+    (!cluster.members[&number].has_zone).then_some(ChangeRequest::Place(number, zone))
 }
 
 /// New nodes that own no partitions yet.

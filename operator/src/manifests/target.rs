@@ -19,11 +19,12 @@ pub(crate) struct SecretFile<'a> {
 pub(crate) fn files(target: &Target) -> Vec<SecretFile<'_>> {
     let s3 = target.s3.as_ref();
     let credentials = s3.and_then(|s3| s3.credentials_secret.as_deref());
+    let session = if s3.is_some_and(|s3| s3.session_token) { credentials } else { None };
     let all = [
         (target.key_secret.as_deref(), "backup.key", "key_file"),
         (credentials, "AWS_ACCESS_KEY_ID", "access_key_file"),
         (credentials, "AWS_SECRET_ACCESS_KEY", "secret_key_file"),
-        (credentials.filter(|_| s3.is_some_and(|s3| s3.session_token)), "AWS_SESSION_TOKEN", "session_token_file"),
+        (session, "AWS_SESSION_TOKEN", "session_token_file"),
         (s3.and_then(|s3| s3.ca_secret.as_deref()), "ca.crt", "ca_file"),
     ];
     all.into_iter()

@@ -93,7 +93,11 @@ impl Workload {
             plan,
             picker: KeyPicker::new(args.keys, args.distribution, args.skew),
             reads: args.reads,
-            records: args.workload.filter(|_| plan == WorkloadPlan::Mixed).map(|core| Records::new(core, args.keys)),
+            records: if plan == WorkloadPlan::Mixed {
+                args.workload.map(|core| Records::new(core, args.keys))
+            } else {
+                None
+            },
             needs_all_keys: args.workload.is_some(),
             unsent: 0..args.keys,
             failed: Vec::new(),

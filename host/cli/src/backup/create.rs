@@ -227,7 +227,9 @@ async fn run(
             break created;
         }
         let waiting: Option<String> = reason.borrow().clone();
-        if let Some(why) = waiting.as_ref().filter(|_| waiting != said) {
+        if waiting != said
+            && let Some(why) = &waiting
+        {
             bar.suspend(|| output.remark(&format!("waiting: {why}")));
         }
         said = waiting;

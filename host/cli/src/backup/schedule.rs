@@ -126,7 +126,11 @@ pub(super) async fn schedule(client: &Client, args: &ScheduleArgs, output: &Outp
     let mut status = state::fetch(client).await?;
     if let Some(target) = &args.target {
         let present = status.schedules.iter().find(|schedule| schedule.target == *target);
-        let kept = present.filter(|_| !args.off && !args.options.reset).cloned().unwrap_or_default();
+        let kept = if args.off || args.options.reset {
+            BackupSchedule::default()
+        } else {
+            present.cloned().unwrap_or_default()
+        };
         let kept_timing = kept.timing.unwrap_or_default();
         let timing = args.every.map(|every| timing(every, args.at, args.options.keep, kept_timing)).transpose()?;
         let options = args.options.applied_to(kept.options.unwrap_or_default());

@@ -94,7 +94,9 @@ fn confirm(plan: &str, is_confirmed: bool, output: &Output) -> Result<(), Failur
                 .into(),
         ));
     }
-    plan.lines().filter(|_| !is_confirmed || !output.is_json()).for_each(|line| output.remark(line));
+    if !is_confirmed || !output.is_json() {
+        plan.lines().for_each(|line| output.remark(line));
+    }
     if is_confirmed {
         return Ok(());
     }

@@ -92,7 +92,9 @@ pub(crate) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
         if message.live && !live && !output.is_json() {
             output.remark("watching; stop with Ctrl-C");
         }
-        if let Some(path) = args.resume.as_ref().filter(|_| !message.token.is_empty()) {
+        if !message.token.is_empty()
+            && let Some(path) = &args.resume
+        {
             state_file::write_token(path, &message.token)?;
         }
         is_unsaved = args.resume.is_some() && message.token.is_empty();
@@ -113,7 +115,9 @@ fn lines(message: &WatchResponse, detail: Detail) -> String {
             (false, false) => "put",
         };
         let mut cells = vec![what.to_owned(), readable(&item.partition_key), readable(&item.sort_key)];
-        if let Some(record) = item.record.filter(|_| detail != Detail::Keys) {
+        if detail != Detail::Keys
+            && let Some(record) = item.record
+        {
             cells.extend(Siblings::from(record).versions.iter().map(|version| readable(&version.value)));
         }
         cells.join("\t") + "\n"

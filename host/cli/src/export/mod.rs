@@ -347,7 +347,7 @@ async fn export_manifest(
     let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
     let items = BackupItems::new(repository, manifest, &args.keyspace, keys, args.states)?;
     check_form_is_chosen(args, items.data_type().as_deref())?;
-    let mut target = ExportWriter::open(args, items.data_type().filter(|_| args.states))?;
+    let mut target = ExportWriter::open(args, if args.states { items.data_type() } else { None })?;
     begin(&mut target, args, items.data_type().as_deref(), output)?;
     let copied = copy_backup(&items, &mut target, output).await.and_then(|damaged| {
         let is_absent = !args.key.is_empty() && target.saved.keys == 0 && damaged == 0;

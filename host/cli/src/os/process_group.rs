@@ -230,7 +230,7 @@ impl GuardedCommand {
 
     /// The command's exit status, once it was reaped.
     pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
-        self.status.filter(|_| self.groups.command.is_none())
+        if self.groups.command.is_none() { self.status } else { None }
     }
 
     /// The command and its descendants, as far as they still run.

@@ -232,7 +232,9 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
             let parameters = parameter_flags(&parameters);
             let flags = args.inputs.samples.line() + &args.inputs.adapter.line() + &parameters;
             let again = format!("mks plugin check {file} --seed {seed} --cases {cases}{flags}");
-            if let Some(script) = report.script.filter(|_| !output.is_json()) {
+            if !output.is_json()
+                && let Some(script) = report.script
+            {
                 output.remark(&format!("to see each step: mks plugin play {:?} {script:?}{parameters}", args.file));
             }
             Err(anyhow!("the plugin breaks the law of {}; to reproduce: {again}", broken.law).into())

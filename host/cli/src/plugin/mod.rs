@@ -126,7 +126,10 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     }
     let begin = Instant::now();
     let given = args.samples.read()?;
-    let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
+    let directory = match args.source.parent() {
+        Some(parent) if args.source.is_file() => parent,
+        _ => &args.source,
+    };
     let defaults = make::defaults::Defaults::read(directory)?;
     let mut bytes = args.component()?;
     defaults.declare(&mut bytes);

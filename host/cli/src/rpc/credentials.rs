@@ -66,7 +66,8 @@ impl CredentialArgs {
             }
             None => Client::new(addresses)?,
         };
-        let saved = || SavedLogin::token_for(&client).filter(|_| !has_certificate && check_secrets(&client).is_ok());
+        let saved =
+            || if !has_certificate && check_secrets(&client).is_ok() { SavedLogin::token_for(&client) } else { None };
         let given = env::var("MKS_TOKEN").ok().filter(|token| !token.trim().is_empty());
         match self.root_token()?.or(given).or_else(saved) {
             Some(token) => with_token(&client, &token),

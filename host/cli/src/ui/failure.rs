@@ -186,7 +186,7 @@ pub(crate) fn detail_json(detail: &ErrorDetail) -> Value {
     });
     if reason == "CONDITION_FAILED" {
         json["current"] = detail.current.as_ref().map_or(Value::Null, |current| {
-            let value = Some(&current.value).filter(|_| !detail.value_omitted);
+            let value = (!detail.value_omitted).then_some(&current.value);
             json!({
                 "revision": current.revision.to_string(),
                 "value": value.and_then(|value| std::str::from_utf8(value).ok()),

@@ -147,7 +147,10 @@ impl Lease {
     /// After a failed condition: whether the key still has this lease's value. That happens if a renewal took effect
     /// without being acknowledged. Any other error is returned.
     async fn is_still_own(&mut self, error: Error) -> Result<bool, Error> {
-        let current = match error.detail().filter(|_| error.is_condition_failed()) {
+        if !error.is_condition_failed() {
+            return Err(error);
+        }
+        let current = match error.detail() {
             Some(_) if self.unanswered.is_none() => None,
             Some(detail) if detail.value_omitted => self.client.get(get_request(self.key.clone())).await?.version,
             Some(detail) => detail.current.clone(),
@@ -180,7 +183,9 @@ impl Lease {
     /// Removes what a cancelled or failed acquisition may have written. After an error, the lifetime does that.
     pub(crate) async fn abandon(mut self) {
         // A read could overtake the first write. After a retry with its id, that write can no longer take effect.
-        if let Some(request_id) = self.unanswered.clone().filter(|_| self.revision == 0) {
+        if self.revision == 0
+            && let Some(request_id) = self.unanswered.clone()
+        {
             match self.put(request_id, true).await {
                 Ok(written) => self.revision = written.revision,
                 Err(error) if error.is_condition_failed() => {}

@@ -23,7 +23,8 @@ pub(crate) async fn send(
 ) -> Result<Response<Answer>, Status> {
     let absent =
         |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
-    if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
+    if let Some(pipeline) = pipeline
+        && operation.encoded_len() <= OPERATION_BYTES_MAX
         && let Some(result) = pipeline.call(operation.clone()).await
     {
         let SessionResult { result, context, session, .. } = result?;

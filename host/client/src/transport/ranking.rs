@@ -67,7 +67,8 @@ fn sort<T>(nodes: &mut [(T, Estimate)], prefer: Prefer) {
     let fast = || usable().filter(|one| one.delay <= delay_max);
     let peak_max = tolerated(fast().map(|one| one.peak.max(one.delay)).min().unwrap_or_default());
     let nearest = fast().filter(|one| one.peak <= peak_max).filter_map(|one| one.distance).min();
-    let distance_max = nearest.filter(|_| prefer == Prefer::Near).map(|nearest| nearest + nearest / 4 + ZONE_MARGIN);
+    let distance_max =
+        if prefer == Prefer::Near { nearest.map(|nearest| nearest + nearest / 4 + ZONE_MARGIN) } else { None };
     nodes.sort_by_key(|(_, one)| {
         let is_far = one.distance.zip(distance_max).is_some_and(|(distance, max)| distance > max);
         (one.state, one.delay.max(delay_max), one.peak.max(peak_max), is_far)

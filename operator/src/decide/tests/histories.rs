@@ -158,8 +158,9 @@ fn the_histories_catch_each_deliberate_bug() {
     };
     let unmarked: Bug = |seen, _| seen.volumes.values_mut().for_each(|volume| volume.restore = None);
     let late: Bug = |seen, world| {
-        let unmarked = seen.volumes.values_mut().filter(|_| world.spec.restore_from.is_some());
-        unmarked.for_each(|volume| _ = volume.restore.get_or_insert(Restore::Pending));
+        if world.spec.restore_from.is_some() {
+            seen.volumes.values_mut().for_each(|volume| _ = volume.restore.get_or_insert(Restore::Pending));
+        }
     };
     let owners: Bug = |seen, _| seen.job.iter_mut().for_each(|job| job.cluster = "ours".into());
     let budgets: Bug = |seen, _| seen.budget = seen.budget.and(seen.nodes().count().checked_sub(1));

@@ -81,7 +81,7 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
     if args.status {
         return closing::status(client, output).await;
     }
-    let Some(place) = args.place.as_ref().filter(|_| !args.abort) else {
+    let (Some(place), false) = (&args.place, args.abort) else {
         return closing::abort(client, &args.choices.keyspace, args.wait, output).await;
     };
     let keyspaces = match args.keys.chooses_keys() {

@@ -57,7 +57,7 @@ fn age_ms(text: &str) -> Option<u64> {
 
 /// Parses numbers that have only digits, and have `separator` between them.
 fn numbers(text: &str, separator: char) -> Option<Vec<u16>> {
-    text.split(separator).map(|part| part.parse().ok().filter(|_| !part.starts_with('+'))).collect()
+    text.split(separator).map(|part| if part.starts_with('+') { None } else { part.parse().ok() }).collect()
 }
 
 fn date_and_time(text: &str) -> Option<u64> {
@@ -72,8 +72,10 @@ fn date_and_time(text: &str) -> Option<u64> {
         [hour, minute, second] => (hour, minute, second),
         _ => return None,
     };
-    let millisecond =
-        format!("{fraction:0<3.3}").parse().ok().filter(|_| fraction.bytes().all(|b| b.is_ascii_digit()))?;
+    if !fraction.bytes().all(|b| b.is_ascii_digit()) {
+        return None;
+    }
+    let millisecond = format!("{fraction:0<3.3}").parse().ok()?;
     let time = Time::from_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
     let seconds = PrimitiveDateTime::new(date, time).assume_utc().unix_timestamp() - offset_seconds(zone)?;
     (u64::try_from(seconds).ok()? * 1_000).checked_add(millisecond)

@@ -262,7 +262,7 @@ impl KeyRestore<'_> {
                     records: call.records.to_vec(),
                     only_missing: self.choices.missing,
                     plan: self.is_plan,
-                    repeats_after_ms: call.repeats_after_ms().filter(|_| !self.is_plan),
+                    repeats_after_ms: if self.is_plan { None } else { call.repeats_after_ms() },
                     call_id: call.id.clone(),
                     region: self.region.to_owned(),
                 });

@@ -134,9 +134,10 @@ struct Binder<'a> {
 impl Binder<'_> {
     /// Returns the name of the plugin `base` with the `given` parameters, and with those that it keeps.
     async fn bound(&mut self, base: Option<&str>, given: &Parameters) -> Result<Option<String>, Failure> {
-        let Some(base) = base.filter(|_| self.keeps_parameters || !given.is_empty()) else {
-            return Ok(base.map(str::to_owned));
-        };
+        let Some(base) = base else { return Ok(None) };
+        if !self.keeps_parameters && given.is_empty() {
+            return Ok(Some(base.to_owned()));
+        }
         let plugins = match list_plugins(self.client).await {
             Ok(all) => all.plugins,
             // A user who may install a plugin may also list them. Without parameters, the node refuses to drop any.
@@ -172,7 +173,7 @@ impl Binder<'_> {
         let is_present = |plugin: &&Plugin| {
             base.split('@').next() == Some(&plugin.name) && plugin.keyspaces.contains(&self.keyspace)
         };
-        let present = plugins.iter().find(is_present).filter(|_| self.keeps_parameters && !has_own);
+        let present = if self.keeps_parameters && !has_own { plugins.iter().find(is_present) } else { None };
         let mut parameters: Parameters =
             present.map(|plugin| plugin.parameters.clone()).into_iter().flatten().collect();
         parameters.retain(|name, _| !given.contains_key(name));

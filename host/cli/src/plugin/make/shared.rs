@@ -19,8 +19,10 @@ pub(super) fn target_directory(plugin: &Path, builds_std: bool) -> PathBuf {
         };
     }
     // `./dev` builds the built-in plugins there too.
-    let shared = user_cache().filter(|_| builds_std).map(|cache| cache.join("target").join(BUILD_FOLDER));
-    shared.unwrap_or_else(|| plugin.join("target/plugin"))
+    if builds_std && let Some(cache) = user_cache() {
+        return cache.join("target").join(BUILD_FOLDER);
+    }
+    plugin.join("target/plugin")
 }
 
 /// The directory for the caches of `mks`, by the XDG rules.

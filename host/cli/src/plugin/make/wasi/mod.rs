@@ -31,7 +31,9 @@ pub(super) fn component(module: &Module) -> Result<Vec<u8>> {
 /// Refuses a storage plugin that could make nonces or file names from numbers that repeat in each instance.
 fn check_storage(module: &Module) -> Result<()> {
     let repeating = module.imports_from(WASI).find(|name| ["random_get", "clock_time_get"].contains(name));
-    if let Some(name) = repeating.filter(|_| module.exports_any("my-key-store:storage-")) {
+    if let Some(name) = repeating
+        && module.exports_any("my-key-store:storage-")
+    {
         bail!(
             "a storage plugin can't import WASI's `{name}`: its results repeat in each instance, and a repeated nonce \
              breaks encryption. Nothing was built. An adapter gets real random bytes by setting `random-bytes`. In \
