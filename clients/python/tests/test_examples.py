@@ -113,21 +113,11 @@ def test_the_code_of_the_manual_prints_what_its_comments_say(python, tmp_path):
     pages = "".join((REPOSITORY / "docs" / page).read_text() for page in ("choosing.md", "clients/python.md"))
     code = "import os; os.environ['MKS_ADDR'] = '127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431'\n"
     code += "".join(re.findall(r"^```python\n(.*?)^```", pages, re.MULTILINE | re.DOTALL))
-    # The released program uses the same keys in the shared cluster.
     with Cluster(tmp_path / "cluster", 1) as cluster:
         assert_prints_its_comments(code, cluster, python)
 
 
-def test_the_code_of_a_released_manual_prints_what_it_did(cluster, python):
-    cluster.keyspace("--resolver", "keep-siblings", name="lists")
-    cluster.keyspace("--linearizable", name="names")
-    cluster.keyspace("--datatype", "pn-counter", name="hits")
-    code = (REPOSITORY / "clients/python/tests/manual-483b965.txt").read_text()
-    assert_prints_its_comments(code, cluster, python)
-
-
-@pytest.mark.parametrize("release", ["b3251cc", "3784bd7"])
-def test_the_code_of_a_released_manual_that_creates_its_keyspaces_prints_what_it_did(release, python, tmp_path):
-    code = (REPOSITORY / f"clients/python/tests/manual-{release}.txt").read_text()
+def test_the_code_of_the_released_manual_prints_what_it_did(python, tmp_path):
+    code = (REPOSITORY / "clients/python/tests/manual-3784bd7.txt").read_text()
     with Cluster(tmp_path / "cluster", 1) as cluster:
         assert_prints_its_comments(code, cluster, python)

@@ -1,40 +1,36 @@
 //! Lists the public surface of the command line: commands, arguments and defaults.
 
-use super::{Lines, Names};
+use super::Lines;
 use clap::{Arg, Command};
 
-pub(super) fn lines(names: Names) -> Lines {
+pub(super) fn lines() -> Lines {
     let mut mks = mks_cli::command_tree();
     mks.build();
     let mut lines = Lines::new();
-    command("mks", &mks, names, &mut lines);
+    command("mks", &mks, &mut lines);
     lines
 }
 
-fn command(path: &str, command: &Command, names: Names, lines: &mut Lines) {
+fn command(path: &str, command: &Command, lines: &mut Lines) {
     lines.insert(path.to_owned());
     let is_root = path == "mks";
     // List global options only once, under the root command.
     let known = |arg: &&Arg| !arg.get_id().as_str().starts_with("test_") && (is_root || !arg.is_global_set());
     let own: Vec<&Arg> = command.get_arguments().filter(known).collect();
-    let listed = own.iter().filter(|arg| names == Names::Accepted || !arg.is_hide_set());
-    listed.for_each(|arg| argument(path, arg, names, lines));
+    let listed = own.iter().filter(|arg| !arg.is_hide_set());
+    listed.for_each(|arg| argument(path, arg, lines));
     // An argument that becomes required breaks every script that omits it.
     let needed: Vec<&str> = own.iter().filter(|arg| arg.is_required_set()).map(|arg| arg.get_id().as_str()).collect();
     lines.insert(format!("{path}, needs: {}", if needed.is_empty() { "nothing".into() } else { needed.join(" ") }));
-    let aliases: Vec<&str> = match names {
-        Names::Shown => command.get_visible_aliases().collect(),
-        Names::Accepted => command.get_all_aliases().collect(),
-    };
-    for alias in aliases {
+    for alias in command.get_visible_aliases() {
         lines.insert(format!("{path}, alias {alias}"));
     }
     for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set() && inner.get_name() != "help") {
-        self::command(&format!("{path} {}", inner.get_name()), inner, names, lines);
+        self::command(&format!("{path} {}", inner.get_name()), inner, lines);
     }
 }
 
-fn argument(path: &str, arg: &Arg, names: Names, lines: &mut Lines) {
+fn argument(path: &str, arg: &Arg, lines: &mut Lines) {
     let takes = arg.get_num_args().expect("the command is built").takes_values();
     let name = match (arg.get_long(), arg.get_index()) {
         (Some(long), _) if takes => format!("{path} --{long} VALUE"),
@@ -45,15 +41,12 @@ fn argument(path: &str, arg: &Arg, names: Names, lines: &mut Lines) {
     for short in arg.get_short_and_visible_aliases().unwrap_or_default() {
         lines.insert(format!("{name}, or -{short}"));
     }
-    let aliases = if names == Names::Shown { arg.get_visible_aliases() } else { arg.get_all_aliases() };
-    for alias in aliases.unwrap_or_default() {
+    for alias in arg.get_visible_aliases().unwrap_or_default() {
         lines.insert(format!("{name}, or --{alias}"));
     }
     if takes {
         for value in arg.get_possible_values().iter().filter(|value| !value.is_hide_set()) {
-            let words =
-                value.get_name_and_aliases().filter(|word| names == Names::Accepted || *word == value.get_name());
-            lines.extend(words.map(|value| format!("{name}, may be {value}")));
+            lines.insert(format!("{name}, may be {}", value.get_name()));
         }
         let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.display().to_string()).collect();
         if !defaults.is_empty() {

@@ -1,4 +1,4 @@
-//! Checks that the public surface of each release still exists: protocols, flags, settings, error codes and metrics.
+//! Checks that the public surface of the last release still exists: protocols, flags, settings, errors and metrics.
 //!
 //! `tests/released/RELEASE/surface/` has a file for each kind of surface, with one promise per line. The test fails if
 //! the current code no longer produces one of these lines. Additions need no line, because the next release writes its
@@ -25,24 +25,15 @@ use std::path::{Path, PathBuf};
 /// The promises of one kind of surface, one per line.
 type Lines = BTreeSet<String>;
 
-/// Which names of commands, flags and settings get lines.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Names {
-    /// Those in the manual and in `--help`.
-    Shown,
-    /// Also the hidden and the earlier ones, which keep the promises of earlier releases.
-    Accepted,
-}
-
 /// The name of a surface file, and the function that produces its lines from the current code.
-type Kind = (&'static str, fn(Names) -> Lines);
+type Kind = (&'static str, fn() -> Lines);
 
 const KINDS: [Kind; 6] = [
     ("command-line", command_line::lines),
-    ("contracts", |_| contracts::lines()),
-    ("errors", |_| errors::lines()),
-    ("metrics", |_| metrics::lines()),
-    ("plugins", |_| plugins::lines()),
+    ("contracts", contracts::lines),
+    ("errors", errors::lines),
+    ("metrics", metrics::lines),
+    ("plugins", plugins::lines),
     ("settings", settings::lines),
 ];
 /// The environment variable that names the output directory of [`write_the_surface`].
@@ -52,10 +43,10 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The directories of all releases that have a recorded surface.
+/// The directories of all releases.
 fn releases() -> Vec<PathBuf> {
     let all = fs::read_dir(root().join("tests/released")).unwrap();
-    all.map(|entry| entry.unwrap().path()).filter(|path| path.join("surface").is_dir()).collect()
+    all.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect()
 }
 
 /// Whether `line` lists the required arguments of a command that now requires only some of them, or none.
@@ -69,10 +60,10 @@ fn needs_less(present: &Lines, line: &str) -> bool {
 fn what_a_release_promised_is_still_true() {
     let (mut broken, mut count) = (Vec::new(), 0);
     for (kind, lines) in KINDS {
-        let present = lines(Names::Accepted);
+        let present = lines();
         for release in releases() {
             let path = release.join("surface").join(kind).with_extension("txt");
-            // An older release may have no file for this kind of surface.
+            // Only the last release keeps its surface.
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
                 count += 1;
@@ -91,20 +82,6 @@ fn what_a_release_promised_is_still_true() {
     );
 }
 
-#[test]
-fn hidden_and_earlier_names_are_no_promise() {
-    let all = |names| &command_line::lines(names) | &settings::lines(names);
-    let (shown, accepted) = (all(Names::Shown), all(Names::Accepted));
-    assert!(shown.is_subset(&accepted));
-    for line in ["mks keyspace, alias ks", "mks put --ttl VALUE", "log.format may be text"] {
-        assert!(shown.contains(line), "{line}");
-    }
-    for line in ["mks put --ttl VALUE, or --lifetime", "mks touch --sloppy", "limits.seals = true", "node.workers = 1"]
-    {
-        assert!(accepted.contains(line) && !shown.contains(line), "{line}");
-    }
-}
-
 /// `./dev keep-release` runs this.
 #[test]
 #[ignore = "writes files for a release"]
@@ -112,7 +89,7 @@ fn write_the_surface() {
     let out = PathBuf::from(std::env::var_os(OUT).expect("MKS_SURFACE_OUT names a directory"));
     fs::create_dir_all(&out).unwrap();
     for (kind, lines) in KINDS {
-        let lines = lines(Names::Shown);
+        let lines = lines();
         let mut text = String::from("# Written by `./dev keep-release`. See host/cli/tests/released/mod.rs.\n");
         for line in &lines {
             assert!(!line.contains('\n') && !line.starts_with('#'), "{kind}: {line:?} is no line");

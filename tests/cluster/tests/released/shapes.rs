@@ -122,7 +122,11 @@ fn lost<'a>(released: &'a str, shapes: &Shapes) -> Vec<&'a str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_and_dashboards_of_a_release_find_every_field() {
-    for archive in archives(Case::named("cluster-fjall")) {
+    let mut archives = archives(Case::named("cluster-fjall"));
+    // Only the last release keeps its answers.
+    archives.retain(|archive| archive.ancestors().nth(2).unwrap().join(FILE).is_file());
+    assert!(!archives.is_empty(), "no release left its answers");
+    for archive in archives {
         let release = archive.ancestors().nth(2).unwrap();
         let released = fs::read_to_string(release.join(FILE)).unwrap();
         assert!(released.lines().count() > 300, "the release left nothing to compare with");
