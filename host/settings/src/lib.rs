@@ -21,7 +21,7 @@ mod warnings;
 pub use adapter::{Adapter, AdapterChain, Link};
 pub use paths::resolve_target_paths;
 pub use secret::{ClusterKey, KeyError, read_key};
-pub use source::{ConfigError, Flag, Problem, RENAMED, Sources};
+pub use source::{ConfigError, Flag, Problem, Sources};
 
 use mks::security::settings::{Audit, Policy, Tls};
 use mks_format::size;
@@ -235,7 +235,7 @@ pub struct Cluster {
     /// from creating a second cluster.
     pub join: Vec<String>,
     /// The number of nodes that must join before the ring is formed. Only the bootstrap node's value applies.
-    #[serde(rename = "initial_nodes", alias = "expect")]
+    #[serde(rename = "initial_nodes")]
     pub expect: u32,
     /// The cluster has 2^`partition_bits` partitions, which can't be changed later. Only the bootstrap node's value
     /// applies.
@@ -292,7 +292,7 @@ pub struct Storage {
     pub adapter: AdapterChain,
     /// Storage plugins, such as an encryption plugin, that wrote the existing data but are no longer used. The node
     /// needs them to migrate that data.
-    #[serde(rename = "previous_adapters", alias = "earlier")]
+    #[serde(rename = "previous_adapters")]
     pub earlier: Vec<Link>,
     /// A second storage engine to test beside the real one. It gets the same writes and its contents are compared with
     /// the real engine's, but it serves no reads.
@@ -347,7 +347,6 @@ impl Default for Log {
 pub enum LogFormat {
     /// Log lines are written as human-readable text.
     #[default]
-    #[serde(alias = "people")]
     Text,
     /// One JSON object per line.
     Json,
@@ -394,7 +393,6 @@ struct LimitFields {
     deadline_max_ms: u64,
     hedge_after_ms: u64,
     hedge_after_min_ms: u64,
-    #[serde(alias = "stand_in_after_ms")]
     fallback_after_ms: u64,
     request_ids_max: usize,
     #[serde(skip)]
@@ -403,7 +401,7 @@ struct LimitFields {
     promise_kept_ms: u64,
     clock_offset_max_ms: u64,
     disk_jobs_max: usize,
-    #[serde(rename = "future_epoch_messages_max", alias = "early_messages_max")]
+    #[serde(rename = "future_epoch_messages_max")]
     early_messages_max: usize,
     sync_period_ms: u64,
     sync_sessions_max: usize,
@@ -419,7 +417,7 @@ struct LimitFields {
     scrub_period_ms: u64,
     #[serde(deserialize_with = "size::setting")]
     scrub_bytes_per_second: u64,
-    #[serde(rename = "late_replies_max", alias = "lingering_max")]
+    #[serde(rename = "late_replies_max")]
     lingering_max: usize,
     #[serde(deserialize_with = "size::setting")]
     lingering_bytes_max: usize,
@@ -450,7 +448,6 @@ struct LimitFields {
     page_records_max: u32,
     #[serde(skip)]
     page_bytes_max: usize,
-    #[serde(alias = "seals")]
     tombstone_gc: bool,
 }
 

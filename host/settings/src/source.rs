@@ -10,16 +10,6 @@ use toml::de::{DeTable, DeValue};
 /// Environment variables that are settings start with this prefix and contain `__`, as in `MKS_NODE__ID`.
 const ENV_PREFIX: &str = "MKS_";
 
-/// Renamed settings, as pairs of the old and the current name. The old name still works.
-pub const RENAMED: [(&str, &str); 6] = [
-    ("cluster.expect", "cluster.initial_nodes"),
-    ("storage.earlier", "storage.previous_adapters"),
-    ("limits.early_messages_max", "limits.future_epoch_messages_max"),
-    ("limits.lingering_max", "limits.late_replies_max"),
-    ("limits.seals", "limits.tombstone_gc"),
-    ("limits.stand_in_after_ms", "limits.fallback_after_ms"),
-];
-
 /// The sources of a configuration, from the lowest to the highest precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
@@ -171,11 +161,6 @@ impl Sources {
     }
 }
 
-/// Maps the old name of a renamed setting to its current name. Returns any other name unchanged.
-fn present_name(field: &str) -> &str {
-    RENAMED.iter().find(|(earlier, _)| *earlier == field).map_or(field, |(_, present)| present)
-}
-
 /// Whether `field` is the name of a setting. The check deserializes a configuration with a dummy value for `field`.
 /// Only serde's "unknown field" error means that the setting does not exist.
 fn is_setting(field: &str) -> bool {
@@ -209,18 +194,13 @@ impl Layers {
         };
         self.config = toml::from_str(text).map_err(|error| blame(&error))?;
         self.table = toml::from_str(text).map_err(|error| blame(&error))?;
-        for (earlier, present) in RENAMED {
-            if let Some(value) = take(&mut self.table, earlier) {
-                insert(&mut self.table, present, value);
-            }
-        }
         let spanned = DeTable::parse(text).map_err(|error| blame(&error))?;
         for (section, value) in spanned.get_ref() {
             let DeValue::Table(fields) = value.get_ref() else { continue };
             for field in fields.keys() {
                 let line = line_of(text, field.span().start);
                 let field = format!("{}.{}", section.get_ref(), field.get_ref());
-                self.origins.insert(present_name(&field).to_owned(), format!("{name}:{line}"));
+                self.origins.insert(field, format!("{name}:{line}"));
             }
         }
         Ok(())
@@ -229,7 +209,6 @@ impl Layers {
     /// Sets one setting from text. The setting's type is unknown here, so three readings are tried: a TOML value, a
     /// string, and a comma-separated list. If none fits, the first error is returned.
     fn set(&mut self, origin: &str, field: &str, text: &str) -> Result<(), ConfigError> {
-        let field = present_name(field);
         let mut first_error: Option<toml::de::Error> = None;
         for value in candidates(text) {
             let mut table = self.table.clone();
@@ -291,12 +270,6 @@ fn candidates(text: &str) -> Vec<toml::Value> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     out.push(toml::Value::Array(items.map(|item| toml::Value::String(item.to_owned())).collect()));
     out
-}
-
-/// Removes the value of `section.field`.
-fn take(table: &mut toml::Table, path: &str) -> Option<toml::Value> {
-    let (section, field) = path.split_once('.')?;
-    table.get_mut(section)?.as_table_mut()?.remove(field)
 }
 
 /// Inserts `value` at a dotted path. Returns false if the path has no dot, or leads through a value that is not a

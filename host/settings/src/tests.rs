@@ -93,7 +93,7 @@ const BAD_FILES: &[(&str, &[&str])] = &[
     ("[storage]\nadapter = [{ name = \"compress\", key = \"k\" }]\n", &["mks.toml:2: ", "unknown field `key`"]),
     ("[storage]\nadapter = 3\n", &["mks.toml:2: ", "the name of an adapter, or a list of adapters"]),
     (
-        "[storage]\nearlier = [\"memory\"]\n",
+        "[storage]\nprevious_adapters = [\"memory\"]\n",
         &["mks.toml:2: storage.previous_adapters names memory", "which is an engine"],
     ),
     ("[storage]\nshadow = \"leveldb\"\n", &["mks.toml:2: ", "no adapter named \"leveldb\""]),
@@ -243,13 +243,11 @@ fn advertised_addresses_use_the_bound_ports() {
 }
 
 #[test]
-fn a_renamed_setting_still_works_under_its_old_name() {
-    let old = format!("{MINIMUM}[cluster]\nexpect = 3\n[limits]\nseals = false\nlingering_max = 5\n");
-    let config = load(&old, &[("MKS_LIMITS__LATE_REPLIES_MAX", "7")], &[("--set", "limits.seals", "true")]).unwrap();
-    let limits = &config.limits;
-    assert_eq!((config.cluster.expect, limits.tombstone_gc, limits.lingering_max), (3, true, 7));
-    let error = load(&format!("{MINIMUM}[cluster]\nexpect = 0\n"), &[], &[]).unwrap_err().to_string();
-    assert!(error.contains("mks.toml:5: cluster.initial_nodes"), "{error}");
+fn an_unknown_setting_is_refused_with_the_names_of_its_section() {
+    let error = load(&format!("{MINIMUM}[cluster]\nexpect = 3\n"), &[], &[]).unwrap_err().to_string();
+    assert!(error.contains("mks.toml:5: unknown field `expect`") && error.contains("`initial_nodes`"), "{error}");
+    let error = load(MINIMUM, &[("MKS_LIMITS__SEALS", "false")], &[]).unwrap_err().to_string();
+    assert!(error.contains("unknown field `seals`") && error.contains("`tombstone_gc`"), "{error}");
 }
 
 /// Returns the names of all settings in a configuration section. They are parsed from serde's "unknown field" error,
@@ -289,10 +287,8 @@ fn the_example_documents_every_setting() {
     let table: toml::Table = toml::from_str(&uncommented).unwrap();
     assert_eq!(sections().len(), table.len());
     for section in sections() {
-        // The example configuration file omits test-only settings, and the old names of renamed settings.
-        let is_earlier = |field: &str| RENAMED.iter().any(|(earlier, _)| *earlier == format!("{section}.{field}"));
-        let shown = |field: &String| !field.starts_with("test_") && !is_earlier(field);
-        for field in fields(&section).into_iter().filter(shown) {
+        // The example configuration file omits test-only settings.
+        for field in fields(&section).into_iter().filter(|field| !field.starts_with("test_")) {
             assert!(table[&section].get(&field).is_some(), "[{section}] {field} is not in docs/mks.example.toml");
         }
     }

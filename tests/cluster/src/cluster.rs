@@ -319,7 +319,7 @@ impl Cluster {
         format!(
             "{insecure}[node]\nid = {}\ndata_dir = {:?}\n{cores}\
              [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n{advertised}\
-             [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n{partitions}\
+             [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\ninitial_nodes = {}\n{partitions}\
              [storage]\nadapter = {}\n{}",
             node.id(),
             node.data_dir(),

@@ -166,7 +166,7 @@ async fn a_rolling_migration_to_compression_and_encryption_loses_nothing() {
         cluster.wait_back(id).await;
     }
     // Migrate one node back, only by changing its config.
-    let earlier = format!("earlier = [\"compress\", {}]", encrypt(&cluster.path("storage-3.key")));
+    let earlier = format!("previous_adapters = [\"compress\", {}]", encrypt(&cluster.path("storage-3.key")));
     assert!(cluster.node_mut(3).terminate().success());
     cluster.reconfigure(3, &setup(3).with(&earlier));
     cluster.node_mut(3).start();

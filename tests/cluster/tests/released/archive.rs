@@ -46,6 +46,8 @@ pub(super) fn unpacked(case: &Case, archive: &Path) -> Cluster {
     let directory = directory(&cluster);
     for node in cluster.nodes() {
         let config = fs::read_to_string(node.config_path()).unwrap();
+        // The archives up to 0.4.0 have an earlier name of this setting.
+        let config = config.replace("\nexpect = ", "\ninitial_nodes = ");
         node.configure(&config.replace(DIRECTORY, &directory));
     }
     cluster
