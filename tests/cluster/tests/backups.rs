@@ -34,7 +34,7 @@ async fn backed_up(count: u32) -> (Shell, Cluster) {
     shell.succeeds("mks keyspace create orders; mks put greeting hello");
     cluster.wait_same_epoch().await;
     shell.fill("orders", KEYS, "old");
-    shell.succeeds("mks backup create monday $REPO");
+    shell.succeeds("mks backup create monday $TO_REPO");
     (shell, cluster)
 }
 
@@ -66,7 +66,8 @@ impl Shell {
     fn script(&self, commands: &str) -> String {
         format!(
             "set -e -o pipefail; cd {:?}; export XDG_CONFIG_HOME=$PWD MKS_ADDR={}\n\
-             MKS={:?}; mks() {{ \"$MKS\" \"$@\"; }}; REPO='--from repo --key-file backup.key'\n{commands}",
+             MKS={:?}; mks() {{ \"$MKS\" \"$@\"; }}; REPO='--from repo --key-file backup.key'
+             TO_REPO='--to repo --key-file backup.key'\n{commands}",
             self.home.path(),
             if self.addresses.is_empty() { "none" } else { &self.addresses },
             std::path::absolute(mks_binary()).unwrap(),
@@ -113,7 +114,7 @@ impl Shell {
     fn last_object(&self, keyspace: &str) -> (String, u64) {
         // A copy of the repository with damage reveals them.
         let report = self.run(
-            "rm -rf empty; cp -r repo empty; rm -r empty/objects; mks --json backup verify --to empty --key-file backup.key",
+            "rm -rf empty; cp -r repo empty; rm -r empty/objects; mks --json backup verify --from empty --key-file backup.key",
         );
         let report: Value = serde_json::from_slice(&report.stdout).unwrap();
         let damage = report["damage"].as_array().unwrap().iter().filter(|one| one["affected"]["keyspace"] == keyspace);

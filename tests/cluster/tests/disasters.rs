@@ -75,7 +75,7 @@ async fn one_of_three_nodes_recovers_and_grows_again_with_all_that_it_had() {
     cluster.wait_same_epoch().await;
     shell.fill("default", KEYS, "old");
     shell.succeeds("mks del k1; mks put lock ada -k locks; mks counter add home 5 -k visits");
-    shell.succeeds("mks backup create before $REPO; mks repair");
+    shell.succeeds("mks backup create before $TO_REPO; mks repair");
     let (id, keys) = (cluster_id(&shell), shell.export(""));
     let revision = || shell.json("get lock -k locks")["revision"].to_string().trim_matches('"').parse::<u64>().unwrap();
     let old_revision = revision();
@@ -91,7 +91,7 @@ async fn one_of_three_nodes_recovers_and_grows_again_with_all_that_it_had() {
     follow(&shell, "Lost majority");
     assert_eq!((cluster_id(&shell), &shell.export("")), (id, &keys));
     assert_eq!(shell.succeeds("mks get lock -k locks; echo; mks counter get home -k visits").replace('\n', ""), "ada5");
-    shell.succeeds("mks put lock bob -k locks; mks recover --yes; mks backup create after $REPO");
+    shell.succeeds("mks put lock bob -k locks; mks recover --yes; mks backup create after $TO_REPO");
     assert!(revision() > old_revision);
     wait_warning(&cluster, &shell, "COPIES_LOWERED", true).await;
 

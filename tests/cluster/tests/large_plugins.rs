@@ -79,14 +79,14 @@ async fn a_large_plugin_outlives_its_client_a_restart_and_its_cluster() {
     assert_eq!(done(&shell(&cluster, "mks view k --keyspace notes"))["answer"], "milk");
     assert_eq!(compiled(&cluster), 0.0, "its native code comes from the cache");
 
-    let repository = format!("--from {:?} --key-file {:?}", cluster.path("backups"), cluster.key_path());
-    done(&shell(&cluster, &format!("mks backup create monday {repository}")));
+    let repository = format!("{:?} --key-file {:?}", cluster.path("backups"), cluster.key_path());
+    done(&shell(&cluster, &format!("mks backup create monday --to {repository}")));
     cluster.add(2, &NodeSetup::joiner(&[1])).start();
     cluster.wait_ready();
     wait_plugin(&cluster, 2).await;
 
     let restored = one_node().await;
-    done(&shell(&restored, &format!("mks restore monday {repository}")));
+    done(&shell(&restored, &format!("mks restore monday --from {repository}")));
     assert_eq!(done(&shell(&restored, "mks view k --keyspace notes"))["answer"], "milk");
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct CreateArgs {
     /// Longest time to wait while owners or the repository are unavailable
     #[arg(long, value_parser = mks_client::duration, value_name = "TIME", default_value = "10m")]
     wait: Duration,
-    #[arg(long = "to", alias = "from", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
+    #[arg(long = "to", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
     place: String,
     #[command(flatten)]
     target: TargetArgs,

@@ -65,7 +65,7 @@ pub(crate) struct TargetArgs {
 /// The repository of a command that reads or deletes backups.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FromArgs {
-    #[arg(long = "from", alias = "to", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
+    #[arg(long = "from", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
     place: String,
     #[command(flatten)]
     target: TargetArgs,

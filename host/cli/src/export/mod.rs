@@ -81,7 +81,7 @@ pub(super) struct ExportArgs {
     #[command(flatten)]
     read: ReadArgs,
     /// Read a backup instead of the cluster: a folder, s3://BUCKET/PREFIX, or with --config the name of a target
-    #[arg(long = "from", alias = "to", value_name = "PLACE", help_heading = HEADING)]
+    #[arg(long = "from", value_name = "PLACE", help_heading = HEADING)]
     #[arg(conflicts_with_all = ["resume", "segments", "r", "node_confirms", "read_region", "deadline"])]
     #[arg(conflicts_with_all = ["where", "fields", "filter", "argument"])]
     place: Option<String>,

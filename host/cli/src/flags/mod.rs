@@ -43,7 +43,9 @@ pub(crate) fn for_completion(root: Command) -> Command {
 
 /// Adds the aliases, and the other ways to name a keyspace.
 fn with_other_names(root: Command) -> Command {
-    let add = |command, name: &str| help::aliases::add(command, name).mut_args(keyspace::with_short_name);
+    let add = |command: Command, name: &str| {
+        command.visible_aliases(help::aliases::of(name)).mut_args(keyspace::with_short_name)
+    };
     keyspace::with_leading_flag(map_commands(root, "", &add))
 }
 

@@ -130,7 +130,6 @@ fn first_given<const N: usize>(options: [(&'static str, bool); N]) -> Option<&'s
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(super) enum Format {
     /// JSON lines or a JSON array
-    #[value(alias = "jsonl")]
     Json,
     /// A table with any separator
     Csv,

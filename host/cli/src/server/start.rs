@@ -17,7 +17,6 @@ use std::{env, io};
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogFormatArg {
     /// One line of text per event
-    #[value(alias = "people")]
     Text,
     /// One JSON object per event
     Json,

@@ -45,7 +45,7 @@ async fn costs_of_incremental_backups() {
     shell.connect(&cluster);
     write_keys(&shell, 0, 0..KEYS);
     let (_, import_cpu) = cost(&shell, &cluster, "mks import keys.jsonl").await;
-    let back_up = |name: &str| shell.json(&format!("backup create {name} $REPO"))["bytes_sent"].as_f64().unwrap();
+    let back_up = |name: &str| shell.json(&format!("backup create {name} $TO_REPO"))["bytes_sent"].as_f64().unwrap();
     let (full, mut sent) = (back_up("full"), Vec::new());
     for round in 1..=ROUNDS {
         write_keys(&shell, round, (0..CHANGED).map(|draw| hash((round, draw)) % KEYS));

@@ -7,7 +7,7 @@ async fn a_backup_goes_on_after_kills_and_has_the_writes_that_an_owner_missed() 
     let (mut shell, mut cluster) = (Shell::new(), cluster(3, 3, |setup| setup));
     shell.connect(&cluster);
     shell.fill("default", 200, "old");
-    let mut first = shell.start("backup create first $REPO --rate 16KiB");
+    let mut first = shell.start("backup create first $TO_REPO --rate 16KiB");
     cluster
         .eventually("the backup has begun", async |_| shell.listed("unfinished") == ["first"] || first.has_ended())
         .await;
@@ -18,14 +18,14 @@ async fn a_backup_goes_on_after_kills_and_has_the_writes_that_an_owner_missed() 
     shell.fill("default", 200, "new");
     let expected = shell.export("");
     // At this rate, the backup would take hours.
-    let slow = shell.start("backup create second $REPO --rate 1");
+    let slow = shell.start("backup create second $TO_REPO --rate 1");
     cluster.eventually("the backup has begun", async |_| shell.listed("unfinished") == ["second"]).await;
     drop(slow);
     assert_eq!(shell.listed("backups"), ["first"]);
     shell.fails("mks restore second $REPO --as copy", 1, &["\"second\" is not finished"]);
 
     // Node 1 has coordinated the writes, so the hints for node 3 are lost with it.
-    let resumed = shell.start("backup create second $REPO --rate 16KiB");
+    let resumed = shell.start("backup create second $TO_REPO --rate 16KiB");
     cluster.node_mut(1).kill();
     let too_few = ["not created", "with 0 of 1 required owners", "acknowledged writes could be missing"];
     shell.fails("mks backup create third --to other --plain --wait 1s", 4, &too_few);
@@ -40,11 +40,11 @@ async fn backups_of_few_changes_are_small_and_restore_exactly() {
     let (mut shell, cluster) = (Shell::new(), cluster(1, 1, |setup| setup));
     shell.connect(&cluster);
     shell.fill("default", 2_000, "old");
-    let full = shell.json("backup create $REPO")["bytes_sent"].as_u64().unwrap();
+    let full = shell.json("backup create $TO_REPO")["bytes_sent"].as_u64().unwrap();
     for round in 1..=3 {
         shell.fill("default", 5 * round, "new");
         shell.succeeds(&format!("mks del k{}", 100 * round));
-        let sent = shell.json("backup create $REPO")["bytes_sent"].as_u64().unwrap();
+        let sent = shell.json("backup create $TO_REPO")["bytes_sent"].as_u64().unwrap();
         assert!(sent < full / 20, "{sent} of {full}");
     }
     shell.succeeds("mks backup verify --deep $REPO; mks restore latest $REPO --as copy");
@@ -57,7 +57,7 @@ async fn only_changes_are_sent_and_each_fault_of_a_repository_is_named_in_one_li
     shell.connect(&cluster);
     shell.fill("default", 200, "old");
     let sent = |name: &str| {
-        let created = shell.json(&format!("backup create {name} $REPO"));
+        let created = shell.json(&format!("backup create {name} $TO_REPO"));
         (created["objects_sent"].as_u64().unwrap(), created["records_read"].as_u64().unwrap())
     };
     assert_eq!([sent("first"), sent("same")], [(8, 200), (0, 0)]);
@@ -73,7 +73,7 @@ async fn only_changes_are_sent_and_each_fault_of_a_repository_is_named_in_one_li
     shell.fails("mks backup list --from repo", 2, &["encrypted"]);
     shell.fails("mks backup create --to repo", 2, &["--key-file", "--plain"]);
     shell.fails("mks backup create --to photos --plain", 1, &["is not a backup repository", "cat.jpg"]);
-    shell.fails("mks backup create first $REPO", 1, &["a finished backup has this name"]);
+    shell.fails("mks backup create first $TO_REPO", 1, &["a finished backup has this name"]);
     shell.fails("mks export $REPO --keyspace other", 2, &["has no keyspace \"other\"; it has default"]);
 
     shell.flip_byte(object);

@@ -20,7 +20,7 @@ async fn a_damaged_object_keeps_only_its_keyspace_closed_until_the_operator_deci
     assert_eq!(shell.succeeds("mks get greeting"), "hello");
 
     shell.succeeds("mks put greeting newer");
-    let partial = shell.incomplete("backup create partial $REPO");
+    let partial = shell.incomplete("backup create partial $TO_REPO");
     assert_eq!(partial["lacking"][0]["keyspace"], "orders", "{partial}");
     shell.fails("mks restore --at now $REPO --over", 1, &["a restore of backup monday is unfinished"]);
     assert_eq!(shell.incomplete("restore latest $REPO --over --allow-incomplete")["backup"], "monday");
@@ -49,7 +49,7 @@ async fn a_cluster_with_lower_limits_takes_large_values_and_lists_the_keys_that_
     let (mut shell, source) = (Shell::new(), cluster(1, 1, |setup| setup));
     shell.connect(&source);
     let (long_key, large_value) = ("k".repeat(200), "v".repeat(5_000));
-    shell.succeeds(&format!("mks put {long_key} x; mks put large {large_value}; mks backup create monday $REPO"));
+    shell.succeeds(&format!("mks put {long_key} x; mks put large {large_value}; mks backup create monday $TO_REPO"));
     let target = cluster(1, 1, |setup| setup.with("[limits]\nkey_bytes_max = 100\nvalue_bytes_max = 2048\n"));
     shell.connect(&target);
     for option in ["--plan", "--allow-incomplete"] {
@@ -72,7 +72,7 @@ async fn a_backup_cannot_be_deleted_while_it_is_restored() {
 async fn a_delete_asks_the_cluster_whether_a_restore_still_needs_its_backup() {
     let (shell, cluster) = backed_up(1).await;
     shell.succeeds("mks restore monday $REPO --keyspace default --as whole");
-    shell.succeeds("mks backup create tuesday $REPO; mks backup create friday $REPO");
+    shell.succeeds("mks backup create tuesday $TO_REPO; mks backup create friday $TO_REPO");
     assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
     shell.flip_byte(&format!("repo/{}", shell.last_object("orders").0));
     for backup in ["monday", "tuesday", "friday"] {

@@ -10,7 +10,7 @@ async fn a_backup_of_a_wide_partition_key_stores_only_what_has_changed() {
     wait_latest_level(&cluster).await;
     let put = "put() { for sort; do head -c 150000 /dev/urandom | mks put log - --sort $sort; done; }";
     shell.succeeds(&format!("{put}; put $(seq 120)"));
-    let sent = |name: &str| shell.json(&format!("backup create {name} $REPO"))["bytes_sent"].as_u64().unwrap();
+    let sent = |name: &str| shell.json(&format!("backup create {name} $TO_REPO"))["bytes_sent"].as_u64().unwrap();
     let whole = sent("first");
     shell.succeeds(&format!("{put}; put 7 99"));
     assert!(sent("second") < whole / 50);
@@ -23,7 +23,7 @@ async fn three_processes_make_a_backup_and_restore_it_although_one_is_killed() {
     let (shell, cluster) = backed_up(3).await;
     wait_latest_level(&cluster).await;
     shell.fill("orders", KEYS, "new");
-    let create = |segment: &str| format!("backup create all $REPO --segment {segment}");
+    let create = |segment: &str| format!("backup create all $TO_REPO --segment {segment}");
     let slow = shell.start(&format!("{} --rate 2KiB", create("2/3")));
     assert!(shell.json(&create("3/3"))["partitions_left"].as_u64().unwrap() >= 3);
     drop(slow);

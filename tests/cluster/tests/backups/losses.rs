@@ -11,7 +11,7 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     cluster.wait_same_epoch().await;
     shell.fill("orders", KEYS, "old");
     shell.fill("locks", 40, "held");
-    shell.succeeds("mks backup create monday $REPO");
+    shell.succeeds("mks backup create monday $TO_REPO");
     cluster.node_mut(3).kill();
     joined(&mut cluster, 4).await;
     cluster.wait_down(3, &[1, 2]).await;
@@ -25,7 +25,7 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     let doctor = || shell.run("mks doctor").text();
     let advice = "restore --at now --from REPOSITORY --keyspace orders --missing";
     assert!(doctor().contains("DATA_LOST") && doctor().contains(advice), "{}", doctor());
-    let lacking = shell.incomplete("backup create tuesday $REPO")["lacking"].to_string();
+    let lacking = shell.incomplete("backup create tuesday $TO_REPO")["lacking"].to_string();
     assert!(lacking.contains("accept-loss orders") && lacking.contains("accept-loss locks"), "{lacking}");
     // The keyspace is part of what selects a key's partition.
     let [lost, lost_order] = ["locks", "orders"].map(|keyspace| {
@@ -44,6 +44,6 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     shell.fails("mks keyspace accept-loss orders", 1, &["no loss to accept"]);
     shell.succeeds("mks keyspace accept-loss locks");
     cluster.wait_same_epoch().await;
-    shell.succeeds(&format!("{take}; mks backup create wednesday $REPO"));
+    shell.succeeds(&format!("{take}; mks backup create wednesday $TO_REPO"));
     assert!(!doctor().contains("DATA_LOST"), "{}", doctor());
 }

@@ -47,7 +47,7 @@ async fn keyspaces_have_their_own_parameters_and_a_restore_brings_them_back() {
     std::fs::write(shell.path("order.json"), SCHEMA).unwrap();
     shell.succeeds("mks keyspace create orders; mks put old 'from before the rule' -k orders");
     shell.succeeds("mks keyspace alter orders --validator json-schema --param schema=@order.json");
-    shell.succeeds("mks backup create monday $REPO");
+    shell.succeeds("mks backup create monday $TO_REPO");
     drop(cluster);
 
     let _other = one_node(&mut shell).await;

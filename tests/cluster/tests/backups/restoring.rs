@@ -29,7 +29,7 @@ async fn values_are_replaced_only_on_request_and_watchers_hear_of_each() {
     assert_eq!(counts(&shell.json(&format!("{restore} --as copy"))), [200, 0]);
     assert_eq!((shell.export("--keyspace copy"), shell.export("--keyspace orders")), (old.clone(), changed));
 
-    shell.succeeds("mks backup create partial $REPO --keyspace default");
+    shell.succeeds("mks backup create partial $TO_REPO --keyspace default");
     assert_eq!(shell.json("status")["backups"]["last"]["name"], "monday", "only a backup of all keyspaces counts");
     let remarks = &shell.json("restore latest $REPO --missing --plan")["remarks"];
     assert_eq!(remarks[0], "the latest backup, partial, lacks keyspaces of monday: orders");

@@ -71,7 +71,7 @@ async fn three_nodes_on_fjall_are_restored_to_five_on_rocksdb_with_other_partiti
     source.wait_same_epoch().await;
     shell.fill("default", 100, "old");
     shell.succeeds(VALUES);
-    let created = shell.run(&format!("mks backup create anonymous $REPO; {root} backup create monday $REPO"));
+    let created = shell.run(&format!("mks backup create anonymous $TO_REPO; {root} backup create monday $TO_REPO"));
     assert_eq!(created.stderr.matches("has no users, because you lack the right").count(), 1, "{created:?}");
     source.eventually("the status has it", async |_| shell.json("status")["backups"]["last"]["name"] == "monday").await;
     let (old_revision, old_token) = (revision(&shell), shell.succeeds(FENCING_TOKEN).parse::<u64>().unwrap());
@@ -88,7 +88,7 @@ async fn three_nodes_on_fjall_are_restored_to_five_on_rocksdb_with_other_partiti
     let engine = if lacks_rocksdb("a restore to RocksDB") { "fjall" } else { "rocksdb" };
     let target = cluster(5, 4, |setup| setup.with_adapter(engine));
     shell.connect(&target);
-    shell.fails("mks backup create $REPO", 1, &["belongs to cluster", "Nothing was changed"]);
+    shell.fails("mks backup create $TO_REPO", 1, &["belongs to cluster", "Nothing was changed"]);
     shell.fails("mks restore anonymous $REPO --users", 1, &["has no users", "Nothing was changed"]);
     shell.fails("mks restore latest $REPO --users", 1, &["UNAUTHENTICATED"]);
     let restored = shell.json(&format!("restore latest $REPO --users --cluster-key {:?}", target.key_path()));

@@ -17,7 +17,7 @@ async fn a_deleted_prefix_comes_back_beside_a_writing_client_and_a_newer_value_s
     let mistake = shell.succeeds("date --utc +%FT%T.%3NZ");
     shell.succeeds(
         "for key in k19 k19{0..9}; do mks del $key --keyspace orders; done
-         mks put k195 newer --keyspace orders; mks backup create tuesday $REPO",
+         mks put k195 newer --keyspace orders; mks backup create tuesday $TO_REPO",
     );
     let history = shell.json("backup history k190 --keyspace orders $REPO");
     assert_eq!((&history[0]["items"][0]["key"], &history[1]["items"]), (&json!("k190"), &json!([])));
@@ -62,7 +62,7 @@ async fn an_undo_restores_siblings_data_types_linearizable_keys_and_sort_keys() 
          mks keyspace create locks --linearizable
          mks put k milk --keyspace carts; mks put k eggs --keyspace carts; mks counter add k 5 --keyspace hits
          mks put k ada --keyspace locks; mks put k a --sort 2025-12; mks put k b --sort 2026-01
-         mks backup create monday $REPO",
+         mks backup create monday $TO_REPO",
     );
     let context = format!("--context {}", shell.json("get k --keyspace carts")["context"]);
     for (name, delete_options) in [("carts", context.as_str()), ("hits", ""), ("locks", "")] {
@@ -93,7 +93,7 @@ async fn a_repeat_of_an_interrupted_undo_takes_no_newer_backup() {
     cluster.eventually("the undo has begun", async |_| held() == json!(["monday"])).await;
     drop(slow);
 
-    shell.succeeds("mks backup create tuesday $REPO; mks restore latest $REPO --key greeting");
+    shell.succeeds("mks backup create tuesday $TO_REPO; mks restore latest $REPO --key greeting");
     for newer in ["latest", "--at now", "latest --plan"] {
         let refused = shell.run(&format!("mks restore {newer} {keys}"));
         assert!(refused.status == 1 && refused.stderr.contains("`mks restore monday"), "{}", refused.stderr);

@@ -67,7 +67,7 @@ impl World {
             shell.succeeds(&format!("mks keyspace create {name} {flags}"));
         }
         cluster.wait_same_epoch().await;
-        shell.succeeds("mks put marker 0; mks backup create $REPO");
+        shell.succeeds("mks put marker 0; mks backup create $TO_REPO");
         let rng = (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) | 1;
         Self { cluster, shell, others: vec![1, 2], last_id: 3, leaving: None, replaced: Vec::new(), marker: 0, rng }
     }
@@ -128,7 +128,7 @@ impl World {
             Action::Backup => {
                 self.marker += 1;
                 self.shell.succeeds(&format!("mks put marker {}", self.marker));
-                "backup create $REPO".into()
+                "backup create $TO_REPO".into()
             }
             Action::Restore => "restore latest $REPO --keyspace default --as restored --over".into(),
         }

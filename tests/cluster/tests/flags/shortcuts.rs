@@ -6,7 +6,7 @@ use serde_json::Value;
 #[test]
 fn the_nearest_keyspace_counts_and_the_variable_narrows_no_backup() {
     let shell = Shell::with_node();
-    shell.succeeds("ks create other --lifetime 1h30m");
+    shell.succeeds("ks create other --ttl 1h30m");
     shell.succeeds("put key default");
     shell.succeeds("MKS_KEYSPACE=other put key other");
     for (line, value) in [

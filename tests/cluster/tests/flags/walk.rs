@@ -47,6 +47,7 @@ const CHECKED_ONLY_IN_SOURCES: [&str; 7] = [
     "region remove --planned-in",
 ];
 const REPOSITORY: &str = "--from repository --key-file backup.key";
+const DESTINATION: &str = "--to repository --key-file backup.key";
 
 /// Valid arguments for a command. `None` if a `1` for each required argument is enough.
 fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
@@ -65,7 +66,7 @@ fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
         "export" if is_repository_flag => REPOSITORY,
         "backup list" => REPOSITORY,
         "backup schedule" => "far --every 1d",
-        "backup create" => return Some(format!("{REPOSITORY} --wait 1s")),
+        "backup create" => return Some(format!("{DESTINATION} --wait 1s")),
         "restore" => return Some(format!("latest {REPOSITORY} --wait 1s")),
         _ if command.starts_with("backup ") => return Some(format!("first {REPOSITORY}")),
         "keyspace create" => "new",
@@ -171,7 +172,7 @@ fn prepare(shell: &Shell) {
     shell.succeeds("keyspace create sets --datatype or-set");
     shell.succeeds("keygen backup.key");
     shell.succeeds("cert init ca --node 1=127.0.0.1");
-    shell.succeeds(&format!("backup create first {REPOSITORY}"));
+    shell.succeeds(&format!("backup create first {DESTINATION}"));
 }
 
 #[test]

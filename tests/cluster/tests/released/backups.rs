@@ -27,6 +27,8 @@ const CASE: Case = Case { name: "single-backups", place: 10, config: TARGET, ..C
 const ANSWERS: &str = "backups/answers.json";
 const ENCRYPTED: &str = "--from backups/encrypted --key-file backups/backup.key";
 pub(super) const PLAIN: &str = "--from backups/plain --plain";
+const TO_ENCRYPTED: &str = "--to backups/encrypted --key-file backups/backup.key";
+pub(super) const TO_PLAIN: &str = "--to backups/plain --plain";
 
 const USERS: &str = "
 root() { mks --cluster-key cluster.key \"$@\"; }
@@ -87,10 +89,10 @@ async fn close_a_node_with_a_schedule_and_keep_its_backups() {
     succeeds(&cluster, &format!("mkdir backups; mks keygen backups/backup.key{USERS}"));
     let keyspaces = names(&answer(&cluster, "keyspace list"));
     let first = exports(&cluster, &keyspaces, "");
-    succeeds(&cluster, &format!("mks --cluster-key cluster.key backup create first {ENCRYPTED}"));
+    succeeds(&cluster, &format!("mks --cluster-key cluster.key backup create first {TO_ENCRYPTED}"));
 
     perform(&cluster.addresses(), &commands(LAST, &CASE, &cluster.path("long")));
-    succeeds(&cluster, &format!("mks backup create {PLAIN} --keyspace default --keyspace names"));
+    succeeds(&cluster, &format!("mks backup create {TO_PLAIN} --keyspace default --keyspace names"));
     succeeds(&cluster, "mks backup schedule nightly --every 1d --at 02:30 --keep 1");
     wait_scheduled(&cluster, &Value::Null).await;
     let answers = json!({

@@ -4,7 +4,7 @@
 //! Its repository `backups/plain` has a backup of the keyspace with the validator.
 
 use super::archive::{archives, close, start_unpacked, unpacked};
-use super::backups::PLAIN;
+use super::backups::{PLAIN, TO_PLAIN};
 use super::make::start;
 use super::{CASES, Case, PLAIN_FJALL, stored_record};
 use crate::security::{fails, installs, succeeds, until_prints};
@@ -113,7 +113,7 @@ pub(super) async fn wait_compiled(cluster: &Cluster, id: u64) {
 async fn close_a_node_with_documents_parameters_and_a_validator() {
     let mut cluster = start(&CASE).await;
     Documents::create(&cluster, 1, false).await.assert_served(&cluster, 1);
-    succeeds(&cluster, &format!("mkdir backups; mks backup create first {PLAIN} --keyspace invoices"));
+    succeeds(&cluster, &format!("mkdir backups; mks backup create first {TO_PLAIN} --keyspace invoices"));
     let bound = "grep -rlF my-key-store:parameters/1 --exclude-dir=native node-1/data/plugins | wc -l";
     assert_eq!(succeeds(&cluster, bound), "3", "the components with parameters of format 1");
     close(&mut cluster, &CASE, "backups");

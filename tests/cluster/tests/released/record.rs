@@ -326,7 +326,7 @@ root token revoke "$(root token create report 2>/dev/null | cut -d. -f2)"
 root user alter report --disable
 mks keygen backup.key
 repository='--from by-hand --key-file backup.key'
-root backup create first $repository
+root backup create first --to by-hand --key-file backup.key
 root restore first $repository --keyspace names --as restored --users
 root restore first $repository --keyspace carts --as siblings
 mks backup schedule near --every 1d --at 02:30 --keep 2

@@ -104,7 +104,8 @@ async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64]) {
 fn assert_backups_work(cluster: &Cluster, old: &Path, stage: usize) {
     let (repository, addresses) = (cluster.path("backups").to_string_lossy().into_owned(), cluster.addresses());
     let done = |binary: &Path, arguments: &[&str]| {
-        let output = run_slow(binary, &[arguments, &["--addr", &addresses, "--from", &repository, "--plain"]].concat());
+        let place = if arguments.contains(&"create") { "--to" } else { "--from" };
+        let output = run_slow(binary, &[arguments, &["--addr", &addresses, place, &repository, "--plain"]].concat());
         assert_eq!(output.status, 0, "stage {stage}: {} {arguments:?}: {output:?}", binary.display());
         output.text()
     };

@@ -70,7 +70,7 @@ pub(crate) struct RestoreArgs {
     /// End the running restores, or those of --keyspace, and open their keyspaces as they are
     #[arg(long, conflicts_with_all = RESTORING)]
     abort: bool,
-    #[arg(long = "from", alias = "to", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
+    #[arg(long = "from", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
     #[arg(required_unless_present_any = ["status", "abort"])]
     place: Option<String>,
     #[command(flatten)]

@@ -3,7 +3,7 @@
 //! The archive `single-patches` has a node and the repository `backups/plain`. All records have one key and different
 //! sort keys, so they are one run. The backup `day-N` has N patches of that run.
 
-use super::PLAIN;
+use super::{PLAIN, TO_PLAIN};
 use crate::released::archive::{archives, close, start_unpacked, unpacked};
 use crate::released::make::start;
 use crate::released::{CASES, Case, PLAIN_FJALL};
@@ -41,7 +41,7 @@ fn assert_patches(cluster: &Cluster, day: usize) {
     let commands = format!(
         "for sort in 0 new-{day}; do mks put diary day-{day} --sort $sort; done
         mks del diary --sort {day}
-        mks backup create day-{day} {PLAIN}"
+        mks backup create day-{day} {TO_PLAIN}"
     );
     succeeds(cluster, &commands);
     let mut added = objects(cluster);
@@ -63,7 +63,7 @@ async fn close_a_node_and_keep_its_backups_with_patches() {
     for (sort, value) in values(0) {
         succeeds(&cluster, &format!("mks put diary {value} --sort {sort}"));
     }
-    succeeds(&cluster, &format!("mkdir backups; mks backup create day-0 {PLAIN}"));
+    succeeds(&cluster, &format!("mkdir backups; mks backup create day-0 {TO_PLAIN}"));
     (1..=LAST_DAY).for_each(|day| assert_patches(&cluster, day));
     close(&mut cluster, &CASE, "backups");
 }

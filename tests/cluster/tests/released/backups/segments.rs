@@ -3,8 +3,8 @@
 //! The archive `single-segments` has a node and the repository `backups/plain`. All records have one key, whose bucket
 //! is so large that it gets sections. The backup `second` has a patch of a section, and `halves` lacks one segment.
 
-use super::PLAIN;
 use super::patches::{exported, objects};
+use super::{PLAIN, TO_PLAIN};
 use crate::released::archive::{archives, close, start_unpacked, unpacked};
 use crate::released::make::start;
 use crate::released::{CASES, Case, PLAIN_FJALL};
@@ -37,7 +37,7 @@ fn format_of(cluster: &Cluster, path: &str) -> u8 {
 /// Replaces one value. Asserts that the next backup stores no section again.
 fn assert_patches(cluster: &Cluster, sort: usize, name: &str) {
     let before = objects(cluster);
-    installs(cluster, &format!("mks put diary changed-{sort} --sort {sort}; mks backup create {name} {PLAIN}"));
+    installs(cluster, &format!("mks put diary changed-{sort} --sort {sort}; mks backup create {name} {TO_PLAIN}"));
     let mut added = objects(cluster);
     added.retain(|path, _| !before.contains_key(path));
     assert!(!added.is_empty() && added.values().all(|bytes| *bytes < 10_000), "{name} has no patch: {added:?}");
@@ -51,9 +51,9 @@ async fn close_a_node_and_keep_its_backups_with_sections_and_segments() {
     for (sort, value) in values(&[]) {
         client.put(put_request(Key { sort_key: sort.into(), ..key("", "diary") }, value)).await.unwrap();
     }
-    installs(&cluster, &format!("mkdir backups; mks backup create first {PLAIN}"));
+    installs(&cluster, &format!("mkdir backups; mks backup create first {TO_PLAIN}"));
     assert_patches(&cluster, 7, "second");
-    installs(&cluster, &format!("mks backup create halves {PLAIN} --segment 1/2"));
+    installs(&cluster, &format!("mks backup create halves {TO_PLAIN} --segment 1/2"));
     let files = succeeds(&cluster, "ls backups/plain/backups/{first,second} backups/plain/parts/halves.p*");
     files.lines().for_each(|path| assert_eq!(format_of(&cluster, path), 3, "{path}"));
     close(&mut cluster, &CASE, "backups");
@@ -64,7 +64,7 @@ fn backups_with_sections_of_a_release_are_restored_and_its_segments_are_continue
     for archive in archives(&CASE) {
         let mut cluster = unpacked(&CASE, &archive);
         start_unpacked(&mut cluster, &[]);
-        installs(&cluster, &format!("mks backup create halves {PLAIN} --segment 2/2"));
+        installs(&cluster, &format!("mks backup create halves {TO_PLAIN} --segment 2/2"));
         assert_patches(&cluster, 99, "third");
         installs(&cluster, &format!("mks restore second {PLAIN} --keyspace default --as restored"));
         // A failed `assert_eq!` would print all values.
