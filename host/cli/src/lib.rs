@@ -263,13 +263,17 @@ fn check_and_run(mut cli: Cli, invocation: &Invocation<'_>, output: &Output) -> 
     if let Command::Export(args) = &mut cli.command {
         args.has_keyspace = invocation.has("keyspace");
     }
-    let mut remarks = invocation.check()?;
-    // With --json the remarks wait for success, as programs parse the stderr of a failed command.
-    if !output.is_json() {
-        remarks.drain(..).for_each(|remark| output.remark(&remark));
+    let mut remark = invocation.check()?;
+    // With --json the remark waits for success, as programs parse the stderr of a failed command.
+    if !output.is_json()
+        && let Some(remark) = remark.take()
+    {
+        output.remark(&remark);
     }
     run(&cli.common.without_unread(invocation), cli.command, output)?;
-    remarks.iter().for_each(|remark| output.remark(remark));
+    if let Some(remark) = remark {
+        output.remark(&remark);
+    }
     Ok(())
 }
 

@@ -17,16 +17,16 @@ use std::path::PathBuf;
 
 /// The tree of commands that parses the command line. Each command's help shows only the flags that it reads.
 pub(crate) fn for_parsing(root: Command) -> Command {
-    // Earlier releases took the global flags after every command, so they still parse there.
+    // Scripts pass the same global flags to every command, so they parse everywhere.
     let root = with_other_names(copy_global_flags(root, |flag| Some(flag.hide(true))));
     help::groups::add(map_commands(root, "", &help::examples::add))
 }
 
 /// Parses the arguments of this process with the tree that `tree` builds. Exits after an error or the help.
 pub(crate) fn parse(tree: fn() -> Command) -> (Command, ArgMatches) {
-    let parse_with = |mut root: Command| match root.try_get_matches_from_mut(std::env::args_os()) {
-        Ok(matches) => (root, matches),
-        Err(error) => help::tips::add(error).exit(),
+    let parse_with = |mut root: Command| {
+        let matches = root.get_matches_mut();
+        (root, matches)
     };
     let (root, matches) = parse_with(tree());
     match DefaultKeyspace::of(&matches).map(DefaultKeyspace::into_setter) {
@@ -86,17 +86,10 @@ impl Invocation<'_> {
         unread::is_read(&self.name, flag)
     }
 
-    /// Refuses arguments that the command would misread. Returns a remark for each flag that is harmless, but has no
-    /// effect.
-    pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
+    /// Refuses arguments that the command would misread. Returns a remark if `MKS_KEYSPACE` may surprise the user.
+    pub(crate) fn check(&self) -> Result<Option<String>, Failure> {
         empty::check(self)?;
-        let mut remarks = unread::check(self)?;
-        if let Some(keyspace) = DefaultKeyspace::of(self.root) {
-            remarks.extend(keyspace.check(self)?);
-        }
-        if self.name == "del" && self.matches.get_one::<String>("key").is_some_and(|key| key.contains('*')) {
-            remarks.push("mks: * is part of the key, not a wildcard; `mks list --prefix TEXT` finds keys".to_owned());
-        }
-        Ok(remarks)
+        unread::check(self)?;
+        DefaultKeyspace::of(self.root).map_or(Ok(None), |keyspace| keyspace.check(self))
     }
 }

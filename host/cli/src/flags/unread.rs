@@ -1,6 +1,6 @@
 //! Knows the flags that a command parses, but does not read.
 //!
-//! Scripts pass the same flags to every command. So such a flag gets a remark if it is harmless, and is refused only if
+//! Scripts pass the same flags to every command. So such a flag is ignored if it is harmless, and is refused only if
 //! the user could rely on its effect.
 
 use super::given::{Invocation, label};
@@ -76,29 +76,9 @@ pub(super) fn is_read(command: &str, flag: &str) -> bool {
     }
 }
 
-/// The other argument because of which a command does not read one of its flags.
-fn overriding_argument(invocation: &Invocation<'_>, flag: &str) -> Option<&'static str> {
-    let is_global = is_for_connection(flag) || flag == "json";
-    match (invocation.name.as_str(), flag) {
-        ("range" | "list", "limit") if invocation.has("count") => Some("with --count"),
-        ("node leave", "force") if !invocation.has("dead") => Some("without --dead"),
-        ("backup delete", _) if invocation.has("force") && is_for_connection(flag) => Some("with --force"),
-        ("access", "force") if !invocation.has_value("mode", "on") => Some("unless the mode is `on`"),
-        ("bench", "skew") if !invocation.has_value("distribution", "zipfian") => Some("without --distribution zipfian"),
-        ("export", _) if invocation.has("place") && (is_for_connection(flag) || flag == "session") => {
-            Some("with --from")
-        }
-        ("restore", "status" | "abort" | "keyspace") => None,
-        ("restore", _) if invocation.has("status") && !is_global => Some("with --status"),
-        ("restore", _) if invocation.has("abort") && !is_global && flag != "wait" => Some("with --abort"),
-        _ => None,
-    }
-}
-
-/// Refuses the flags of clients for a node. Returns a remark for each other flag that has no effect.
-pub(super) fn check(invocation: &Invocation<'_>) -> Result<Vec<String>, Failure> {
+/// Refuses the flags of clients for a node.
+pub(super) fn check(invocation: &Invocation<'_>) -> Result<(), Failure> {
     let command = invocation.name.as_str();
-    let mut remarks = Vec::new();
     for argument in invocation.given() {
         let flag = argument.get_id().as_str();
         let label = label(argument);
@@ -115,11 +95,6 @@ pub(super) fn check(invocation: &Invocation<'_>) -> Result<Vec<String>, Failure>
                  the flag out"
             )));
         }
-        if !is_read(command, flag) {
-            remarks.push(format!("mks: {label} has no effect on `mks {command}`"));
-        } else if let Some(condition) = overriding_argument(invocation, flag) {
-            remarks.push(format!("mks: {label} has no effect {condition}"));
-        }
     }
-    Ok(remarks)
+    Ok(())
 }

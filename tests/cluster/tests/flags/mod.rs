@@ -1,4 +1,4 @@
-//! `mks` honours each argument, refuses it, or says that it has no effect.
+//! `mks` honours each argument, refuses it, or ignores it if that is harmless.
 
 mod shortcuts;
 mod walk;
@@ -72,20 +72,19 @@ fn a_node_refuses_the_flags_of_clients_and_names_its_own() {
 }
 
 #[test]
-fn a_harmless_flag_without_an_effect_still_parses_and_gets_a_remark() {
+fn a_harmless_flag_without_an_effect_still_parses() {
     let shell = Shell::with_node();
-    for (line, remark) in [
-        ("--certs $ABSENT keygen new.key", "--certs has no effect on `mks keygen`"),
-        ("logout --tls-ca absent --json", "--tls-ca has no effect on `mks logout`"),
-        ("status --session token", "--session has no effect on `mks status`"),
-        ("config example --json", "--json has no effect"),
-        ("node weight 1 50 --plan --force", "--force has no effect"),
-        ("list --count --limit 5", "--limit has no effect with --count"),
-        ("access off --force --cluster-key cluster.key", "--force has no effect unless"),
-        ("restore --status --plain", "--plain has no effect with --status"),
+    for line in [
+        "--certs $ABSENT keygen new.key",
+        "logout --tls-ca absent --json",
+        "status --session token",
+        "config example --json",
+        "node weight 1 50 --plan --force",
+        "list --count --limit 5",
+        "access off --force --cluster-key cluster.key",
+        "restore --status --plain",
     ] {
-        let stderr = shell.succeeds(line).stderr;
-        assert!(stderr.contains(remark), "{line}: {stderr}");
+        shell.succeeds(line);
     }
     assert_eq!(shell.succeeds("config example").stderr, "", "MKS_ADDR is set for all commands");
     let completions = shell.succeeds("completions fish").text();

@@ -30,7 +30,7 @@ fn the_nearest_keyspace_counts_and_the_variable_narrows_no_backup() {
     let advice = shell.succeeds("MKS_KEYSPACE=other get key -k default").stderr;
     assert!(!advice.contains("`mks range key`"), "the advice would read the other keyspace: {advice}");
     assert!(shell.succeeds("MKS_KEYSPACE=other rm key --all").stderr.contains("other, from MKS_KEYSPACE"));
-    assert!(shell.succeeds("delete k*").stderr.contains("not a wildcard"));
+    shell.succeeds("delete k*");
     assert_eq!([shell.mks("get key").status, shell.mks("get key -k other").status], [0, 3]);
 
     let shown: Value = serde_json::from_slice(&shell.succeeds("keyspace show other --json").stdout).unwrap();
@@ -41,13 +41,8 @@ fn the_nearest_keyspace_counts_and_the_variable_narrows_no_backup() {
 }
 
 #[test]
-fn tips_and_completions_offer_the_commands_for_users() {
+fn suggestions_and_completions_offer_the_commands_for_users() {
     let shell = Shell::without_node();
-    shell.refuses("set a b", "mks put KEY VALUE");
-    shell.refuses("INCR visits", "mks counter add");
-    shell.refuses("counter -k visits get home", "put -k NAME at the end");
-    shell.refuses("ks show -k carts", "without a flag");
-    assert!(!shell.mks("node up").stderr.contains("mks demo"));
     shell.refuses("demo --certs secure", "has no TLS");
     assert!(!shell.mks("lock-guar").stderr.contains("lock-guard"));
     let script = shell.succeeds("completions bash").text();

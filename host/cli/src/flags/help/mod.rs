@@ -1,6 +1,5 @@
-//! What makes the commands easy to find and to remember: aliases, examples, groups and tips.
+//! What makes the commands easy to find and to remember: aliases, examples and groups.
 
 pub(super) mod aliases;
 pub(super) mod examples;
 pub(super) mod groups;
-pub(super) mod tips;
