@@ -43,25 +43,17 @@ pub fn resolve_unless_url(place: &str) -> Result<String, String> {
     Ok(resolve(place.as_ref())?.to_string_lossy().into_owned())
 }
 
+/// Finds what a shell or `scp` would have read differently. Taken literally, it puts data where nobody looks for it.
 fn mistake(path: &str) -> Option<&'static str> {
     let begins_variable =
         |rest: &str| rest.starts_with(|next: char| next.is_ascii_alphabetic() || "_{(".contains(next));
-    let is_windows_variable = |part: &str| part.len() > 2 && part.starts_with('%') && part.ends_with('%');
     let is_remote = |(host, rest): (&str, &str)| !host.contains('/') && (host.contains('@') || rest.starts_with('/'));
-    if path.split('$').skip(1).any(begins_variable) || path.split(['/', '\\']).any(is_windows_variable) {
+    if path.split('$').skip(1).any(begins_variable) {
         Some("has a variable, which mks does not expand; write its value")
     } else if path.starts_with('~') && path.contains('/') {
         Some("has a ~ that mks does not expand; begin it with ~/, or write the full path")
-    } else if path.contains("://") {
-        Some("is a URL; write a path of this machine")
-    } else if path.contains(":\\") || path.starts_with(".\\") || path.starts_with("\\\\") {
-        Some("is a Windows path; write it with /")
     } else if path.split_once(':').is_some_and(is_remote) {
-        Some("names another machine or drive; mount that, and write a path of this machine")
-    } else if path.trim() != path || path.contains(char::is_control) {
-        Some("has white space at one end, or a control character; remove that")
-    } else if path.starts_with(['"', '\'', '“', '„', '‘']) {
-        Some("has quotes in it; remove them")
+        Some("names another machine; write a path of this machine")
     } else {
         None
     }
@@ -87,13 +79,9 @@ mod tests {
             ("node-$ID", "variable"),
             ("ada@host:backups", "another machine"),
             ("host:/backups", "another machine"),
+            ("s3://bucket/data", "another machine"),
             ("node-${ID}", "variable"),
-            ("%APPDATA%\\mks", "variable"),
             ("~ada/data", "a ~ that"),
-            ("file:///data", "URL"),
-            ("C:\\data", "Windows"),
-            ("data\r", "white space"),
-            ("\"data\"", "quotes"),
         ] {
             assert!(resolve(path.as_ref()).unwrap_err().contains(reason), "{path}");
             let literal = home.path().join(path);
