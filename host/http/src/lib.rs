@@ -13,7 +13,6 @@ mod content;
 mod digests;
 mod body;
 mod handlers;
-mod stray;
 
 use answer::Refusal;
 use axum::body::Body;
@@ -47,7 +46,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 /// How long a client may take to send a request's headers, and how long a connection may be idle between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,21 +94,6 @@ async fn connection(
     let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
         return;
     };
-    let begins = tokio::select! {
-        begins = timeout(HEADER_TIMEOUT, stray::speaks_http2(&stream)) => begins,
-        () = stopping.clone().wait() => return,
-    };
-    match begins {
-        Ok(false) => {}
-        Ok(true) => {
-            handle.metrics.malformed(Surface::Http);
-            let state = handle.state.load_full();
-            let clients = state.members.get(&handle.node).map(|member| member.addresses.client.clone());
-            return stray::redirect(stream, clients).await;
-        }
-        // The client sent no bytes before the timeout, so close the connection.
-        Err(_) => return,
-    }
     let router = TowerToHyperService::new(router);
     let unread = Unread::new(handle.buffer_budget);
     let metrics = handle.metrics;
