@@ -25,7 +25,9 @@ pub fn compact(text: &[u8]) -> Bytes {
 pub fn fit_parameters(mut parameters: BTreeMap<String, Bytes>, bytes_max: usize) -> BTreeMap<String, Bytes> {
     if parameters.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > bytes_max {
         for value in parameters.values_mut() {
-            if let Some(json) = text_of(value).filter(|text| serde_json::from_str::<&RawValue>(text).is_ok()) {
+            if let Ok(json) = crate::text::decode(value)
+                && serde_json::from_str::<&RawValue>(&json).is_ok()
+            {
                 *value = compact(json.as_bytes());
             }
         }
@@ -43,17 +45,6 @@ pub fn is_json_patch(text: &[u8]) -> bool {
         step["op"].as_str().is_some_and(is_known) && step["path"].is_string()
     };
     !steps.is_empty() && steps.iter().all(is_step)
-}
-
-/// Decodes a file in UTF-8, or in UTF-16 with a byte order mark.
-#[must_use]
-pub fn text_of(file: &[u8]) -> Option<String> {
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match file {
-        [0xFF, 0xFE, rest @ ..] => (u16::from_le_bytes, rest),
-        [0xFE, 0xFF, rest @ ..] => (u16::from_be_bytes, rest),
-        _ => return Some(str::from_utf8(file).ok()?.trim_start_matches('\u{feff}').to_owned()),
-    };
-    char::decode_utf16(rest.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
 }
 
 #[cfg(test)]

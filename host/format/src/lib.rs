@@ -2,6 +2,7 @@
 
 pub mod size;
 pub mod path;
+pub mod text;
 pub mod keys;
 pub mod version;
 pub mod fault;

@@ -102,7 +102,7 @@ impl Config {
             let mut layers = Layers::default();
             if let Some(path) = &sources.file {
                 let name = path.display().to_string();
-                let text = std::fs::read_to_string(path)
+                let text = mks_format::text::read(path)
                     .map_err(|error| ConfigError::one(&name, format!("can't be read ({error})")))?;
                 layers.add_file(&name, &text)?;
             }

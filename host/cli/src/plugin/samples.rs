@@ -57,11 +57,7 @@ impl Samples {
         let mut content = Vec::new();
         let read = std::fs::File::open(file).and_then(|open| open.take(BYTES_MAX as u64 + 1).read_to_end(&mut content));
         let documents = read.map_err(anyhow::Error::from).and_then(|bytes| remaining_after(BYTES_MAX, bytes));
-        let documents = documents.and_then(|_| {
-            let text = mks_format::json::text_of(&content)
-                .context("the file is not in UTF-8, nor in UTF-16 with a byte order mark")?;
-            documents_of(text.trim_start_matches('\u{feff}'))
-        });
+        let documents = documents.and_then(|_| documents_of(&mks_format::text::decode(&content)?));
         Ok(documents.with_context(|| format!("the values in {} can't be used", file.display()))?)
     }
 

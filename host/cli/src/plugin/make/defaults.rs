@@ -29,11 +29,11 @@ impl Defaults {
     pub(in crate::plugin) fn read(directory: &Path) -> Result<Self> {
         let file = directory.join(FILE);
         let failure = || format!("can't read {}, so nothing was built", file.display());
-        let text = match std::fs::read_to_string(&file) {
+        let text = match mks_format::text::read(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             text => text.with_context(failure)?,
         };
-        let defaults: Self = toml::from_str(text.trim_start_matches('\u{feff}')).with_context(failure)?;
+        let defaults: Self = toml::from_str(&text).with_context(failure)?;
         ensure!(
             defaults.deletes != Some(Deletes::Resolve),
             "{FILE} sets `deletes`, but deletes erase unless a keyspace says otherwise. Nothing was built; remove the \

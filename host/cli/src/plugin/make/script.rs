@@ -56,8 +56,7 @@ pub(super) fn defines(source: &str, definition: &str) -> bool {
 
 /// Reads a text file of the plugin, without its byte order mark.
 pub(super) fn read(directory: &Path, file: &str) -> Result<String> {
-    let text = fs::read_to_string(directory.join(file)).with_context(|| format!("can't read {file}"))?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    mks_format::text::read(&directory.join(file)).with_context(|| format!("can't read {file}"))
 }
 
 /// Writes each text to its path below `directory`.
