@@ -61,8 +61,6 @@ fn json_comes_in_lines_in_an_array_or_over_several_lines() {
         format!("[{one},{other}]"),
         format!("// keys, of May\n# by hand\n{one} // first\n{other}\n"),
         format!("/* keys,\n of May **/ [{one}, // first\n{other} /* last */]"),
-        format!("```json\n[{one},{other}]\n```\n"),
-        format!("```{one}\n{other}```"),
         format!("\n [\r\n  {one} ,\r\n  {other}\r\n]\r\n"),
         format!("{}\n{other}", one.replace(',', ",\n  ")),
     ] {
@@ -102,16 +100,30 @@ fn tables_come_with_any_separator_with_or_without_a_title() {
         let text = format!("{title}a{separator}\"1,5\"\r\n\"b \"\"q\"\"\"{separator}\"two\nlines\"\r\n");
         assert_eq!(read(&text), expected, "{text}");
     }
+}
+
+#[test]
+fn a_first_line_may_declare_the_separator() {
     let text = "sep=;\r\nvalue;key\r\n1;a\r\n;\r\n";
     assert_eq!(read(text), good(&["a/=1"]));
 }
 
 #[test]
-fn utf_16_is_read_with_and_without_a_byte_order_mark() {
-    for text in ["\u{feff}key\tvalue\r\n名\t1\r\n", "key,value\r\n名,1", "名,1\n", "{\"key\":\"名\",\"value\":1}"] {
-        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(read(text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>()), good(&["名/=1"]), "{text}");
+fn utf_16_needs_its_byte_order_mark_or_its_name() {
+    for text in ["key\tvalue\r\n名\t1\r\n", "\nkey,value\r\n名,1", "名,1\n", "{\"key\":\"名\",\"value\":1}"] {
+        for (name, to_bytes) in [("utf-16le", u16::to_le_bytes as fn(u16) -> [u8; 2]), ("utf-16be", u16::to_be_bytes)] {
+            let encoded = |text: &str| text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>();
+            assert_eq!(read(encoded(&format!("\u{feff}{text}"))), good(&["名/=1"]), "{text}");
+            assert_eq!(read_with(&encoded(text), &options(&format!("--encoding {name}"))), good(&["名/=1"]), "{text}");
+            assert!(read(encoded(text)).remove(0).unwrap_err().contains("without a byte order mark"), "{text}");
         }
+    }
+}
+
+#[test]
+fn a_binary_file_is_refused() {
+    for bytes in [&b"SQLite format 3\0a,b"[..], b"\xff\xfe\0\0a\0\0\0,\0\0\0b\0\0\0"] {
+        assert!(read(bytes).remove(0).unwrap_err().contains("zero bytes"));
     }
 }
 
@@ -202,7 +214,7 @@ fn an_invalid_encoding_is_rejected_with_a_hint() {
     let error = read(b"key,value\ngr\xfc\xdfe,1\n").remove(0).unwrap_err();
     assert!(error.starts_with("line 2: ") && error.contains("--encoding"), "{error}");
     assert_eq!(read_with(b"key,value\ngr\xfc\xdfe,1\n", &options("--encoding latin1")), good(&["grüße/=1"]));
-    let half_a_pair = read(b"a\0,\0b\0\n\0c\0,\0\x00\xd8\n\0d\0,\0e\0");
+    let half_a_pair = read(b"\xff\xfea\0,\0b\0\n\0c\0,\0\x00\xd8\n\0d\0,\0e\0");
     assert!(half_a_pair[1].is_err() && half_a_pair[2] == Ok("d/=e".into()), "{half_a_pair:?}");
     assert!(read(b"PK\x03\x04").remove(0).unwrap_err().contains("save the sheet as CSV"));
 }

@@ -1,10 +1,10 @@
 //! Decodes an input file to UTF-8. Handles gzip, byte order marks, UTF-16 and legacy encodings.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use flate2::read::MultiGzDecoder;
 use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
@@ -16,18 +16,10 @@ const MALFORMED: u8 = 0xff;
 pub(super) const NOT_TEXT: &str =
     "is not valid text. Name the encoding of the file, for example: --encoding windows-1252";
 
-/// The magic bytes of unsupported file types, each with advice for the user.
-const NO_TEXT: [(&[u8], &str); 10] = [
+/// The starts of files that would otherwise pass as a table, each with advice for the user.
+const NO_TEXT: [(&[u8], &str); 2] = [
     (b"$ion_1_0", "in Amazon Ion. Export the table as DynamoDB JSON"),
-    (b"PAR1\x15", "in Parquet. Convert it to JSON lines or CSV"),
-    (b"SQLite format 3\0", "a database of SQLite. Export a table as JSON or CSV"),
-    (b"BZh91AY", "compressed with bzip2. Use: bzcat FILE | mks import"),
     (b"PK\x03\x04", "a ZIP archive or a workbook. Unpack it, or save the sheet as CSV"),
-    (b"\xd0\xcf\x11\xe0", "a workbook. Save the sheet as CSV"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd. Use: zstdcat FILE | mks import"),
-    (b"\xfd7zX", "compressed with xz. Use: xzcat FILE | mks import"),
-    (b"\xff\xfe\0\0", "in UTF-32. Save it as UTF-8"),
-    (b"\0\0\xfe\xff", "in UTF-32. Save it as UTF-8"),
 ];
 
 pub(super) type Raw = Box<dyn Read + Send>;
@@ -45,14 +37,23 @@ pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::R
     if let Some((_, kind)) = NO_TEXT.iter().find(|(mark, _)| start.starts_with(mark)) {
         bail!("the file is {kind}");
     }
-    let unmarked = || (encoding.or_else(|| utf_16(&start)).unwrap_or(UTF_8), 0);
-    let (encoding, mark_bytes) = Encoding::for_bom(&start).unwrap_or_else(unmarked);
+    let is_named = encoding.is_some();
+    let (encoding, mark_bytes) = Encoding::for_bom(&start).unwrap_or((encoding.unwrap_or(UTF_8), 0));
     let mut text: Raw = Box::new(Cursor::new(start.split_off(mark_bytes)).chain(rest));
     if encoding != UTF_8 {
         let decoder = encoding.new_decoder_without_bom_handling();
         text = Box::new(Utf8Reader { input: buffered(text), decoder, text: Cursor::default(), has_ended: false });
     }
-    Ok((buffered(text), format!("{}{}", encoding.name(), if is_gzip { ", gzip" } else { "" })))
+    let mut text = buffered(text);
+    // Zero bytes are valid UTF-8, so UTF-16 without a mark would be stored with them. Later lines may be binary data.
+    let mut first_line =
+        text.fill_buf().context("can't read the file")?.trim_ascii_start().iter().take_while(|byte| **byte != b'\n');
+    ensure!(
+        is_named || !first_line.any(|byte| *byte == 0),
+        "the first line has zero bytes, so the file is binary, or in UTF-16 without a byte order mark. Save it as \
+         UTF-8, or name its encoding, for example: --encoding utf-16le"
+    );
+    Ok((text, format!("{}{}", encoding.name(), if is_gzip { ", gzip" } else { "" })))
 }
 
 /// Decodes base64 of either alphabet, with or without padding and line breaks.
@@ -81,19 +82,8 @@ fn split_start(mut input: Raw) -> io::Result<(Vec<u8>, Raw)> {
     Ok((start, input))
 }
 
-/// Detects UTF-16 without a byte order mark: the first JSON or CSV syntax character has a zero byte next to it.
-fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
-    let is_syntax = |byte: &u8| b"{[,;\t|\r\n".contains(byte);
-    // Check only the first line. In UTF-8, the line after the titles may start with a zero byte.
-    let first_line = start.iter().position(|byte| *byte == b'\n').unwrap_or(start.len()).max(2);
-    start[..first_line.min(start.len())].chunks_exact(2).find_map(|unit| match unit {
-        [byte, 0] if is_syntax(byte) => Some(UTF_16LE),
-        [0, byte] if is_syntax(byte) => Some(UTF_16BE),
-        _ => None,
-    })
-}
-
-/// A reader that converts its input to UTF-8.
+/// A reader that converts its input to UTF-8. `encoding_rs_io` would turn invalid bytes into U+FFFD, and the import
+/// would store that.
 struct Utf8Reader {
     input: Text,
     decoder: Decoder,

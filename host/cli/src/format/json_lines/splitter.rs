@@ -1,5 +1,5 @@
 //! Splits a JSON file into objects: one per line, spread over several lines, or in an array. Only one object is in
-//! memory at a time. Comments and Markdown's code fences between the objects are skipped.
+//! memory at a time. Comments between the objects are skipped.
 
 use super::LINE_BYTES_MAX;
 use crate::format::lines::{LineCounter, is_line_end};
@@ -83,7 +83,7 @@ impl<R: Read> Splitter<R> {
     /// Whether a further line has arrived completely that is neither blank nor a comment.
     pub(crate) fn has_buffered_line(&self) -> bool {
         let mut lines = self.input.buffer().split_inclusive(|byte| is_line_end(*byte));
-        let has_content = |line: &[u8]| line.trim_ascii().first().is_some_and(|first| !b"#/`".contains(first));
+        let has_content = |line: &[u8]| line.trim_ascii().first().is_some_and(|first| !b"#/".contains(first));
         lines.any(|line| ends_line(line) && has_content(line))
     }
 
@@ -94,7 +94,7 @@ impl<R: Read> Splitter<R> {
             match byte {
                 _ if byte.is_ascii_whitespace() => self.consume(byte),
                 b',' if self.is_in_array() => self.consume(byte),
-                b'#' | b'/' | b'`' => self.skip_comment(byte)?,
+                b'#' | b'/' => self.skip_comment(byte)?,
                 _ if self.input.buffer().starts_with(BYTE_ORDER_MARK) => self.input.consume(BYTE_ORDER_MARK.len()),
                 _ => return Ok(Some(byte)),
             }
@@ -155,8 +155,6 @@ impl<R: Read> Splitter<R> {
         self.consume(first);
         match (first, self.peek()?) {
             (b'#', _) | (b'/', Some(b'/')) => self.skip_while(|byte| !is_line_end(byte)),
-            // A fence may name a language. JSON on the same line is content.
-            (b'`', Some(b'`')) => self.skip_while(|byte| byte == b'`' || byte.is_ascii_alphanumeric()),
             (b'/', Some(b'*')) => self.skip_block_comment(),
             _ => {
                 self.held_back = Some(first);
@@ -204,7 +202,7 @@ impl<R: Read> Splitter<R> {
                     // Nested objects are indented. An unindented brace starts the next object, so the previous line was
                     // truncated.
                     b'{' => !in_array && ends_line(&text),
-                    b'#' | b'/' | b'`' => is_outside && text.trim_ascii_end().ends_with(b"}"),
+                    b'#' | b'/' => is_outside && text.trim_ascii_end().ends_with(b"}"),
                     _ => false,
                 };
                 if has_ended {
