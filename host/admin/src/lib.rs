@@ -1,5 +1,7 @@
 //! Administration: the gRPC services `Admin`, `Access` and `Backup` of `mks.v1`. The HTTP API calls them too.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 pub mod backup;
 mod restore;
 mod access;

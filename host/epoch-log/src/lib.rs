@@ -5,6 +5,8 @@
 //! The modules below are declared in dependency order: each imports only those declared before it. For an overview,
 //! start reading at [`RaftLog::start`].
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 pub mod marks;
 mod interface;
 mod codec;

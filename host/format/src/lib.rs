@@ -1,5 +1,7 @@
 //! The formats that clients and operators see: sizes, paths, errors, warnings, signed tokens and JSON items.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 pub mod size;
 pub mod path;
 pub mod text;

@@ -3,6 +3,8 @@
 //! The handlers build the same protobuf messages as a gRPC client and run the same checks, so both APIs reject the same
 //! requests.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 mod conditions;
 mod answer;
 pub mod params;

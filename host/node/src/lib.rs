@@ -8,6 +8,8 @@
 //!
 //! Each module below may import only the modules that are declared before it. A test checks this.
 
+#![warn(clippy::disallowed_macros, clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 pub mod gossip;
 pub mod observe;
 pub mod security;

@@ -61,6 +61,7 @@ impl NodeClock {
 /// The wall clock, in milliseconds since 1970. It is for human-readable times; writes get their timestamps from the
 /// HLC.
 #[must_use]
+#[expect(clippy::disallowed_methods, reason = "this is the source of time that the others ask")]
 pub fn wall_ms() -> u64 {
     // A system clock that is set before 1970 yields zero. Every peer then reports a clock offset for this node.
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64

@@ -12,6 +12,8 @@
 //!
 //! This crate does not decide which keyspace uses which plugin. Compiled native code is never sent over the network.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 mod compiler;
 mod laws;
 mod logs;

@@ -19,6 +19,8 @@
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
+#![warn(clippy::disallowed_macros)]
+
 mod error;
 mod options;
 mod builtin;

@@ -6,6 +6,8 @@
 //! Shutdown order: the client ports, then the event loop, so that all acknowledged writes are stored, then the epoch
 //! log.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 pub mod adapters;
 pub mod log;
 mod memory;

@@ -5,6 +5,8 @@
 //! file, line and reason, so a typo never silently selects a default. `docs/mks.example.toml` shows every setting, and
 //! a test keeps it complete.
 
+#![warn(clippy::disallowed_methods, clippy::print_stderr, clippy::print_stdout)]
+
 mod complaint;
 mod address;
 mod adapter;

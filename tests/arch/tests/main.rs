@@ -202,6 +202,8 @@ fn the_logic_has_no_io_and_no_random_order() {
     let mut files = Vec::new();
     rust_files(&root().join("host/logic/src"), &mut files);
     for file in files {
+        let is_test = words::shown(&file).contains("/test");
+        assert!(is_test || !product_code(&read(&file)).contains("extern crate std"), "{} uses std", file.display());
         for (number, line) in read(&file).lines().enumerate() {
             let code = without_comment(line);
             let hash = code.contains("HashMap") || code.contains("HashSet");

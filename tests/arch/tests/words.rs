@@ -1,65 +1,10 @@
-//! What no file may hold, and what to write instead.
+//! Rules for the text of all files. Clippy checks the rules for Rust code: see `Cargo.toml` and `clippy.toml`.
 
-use crate::{crates, is_generated, product_code, read, root, rust_files};
+use crate::{is_generated, read, root};
 use std::path::{Path, PathBuf};
 
 /// Longest line, columns. Beyond it only a string that rustfmt can't break.
 const LINE_COLUMNS_MAX: usize = 120;
-
-/// Where, what, except in which files below there, and what to do instead. An empty place is everywhere.
-struct Banned {
-    below: &'static [&'static str],
-    name: &'static str,
-    except: &'static [&'static str],
-    instead: &'static str,
-}
-
-/// The crates that do the I/O of a node.
-const NODE: &[&str] = &[
-    "host/os/",
-    "host/format/",
-    "host/epoch-log/",
-    "host/registry/",
-    "host/node/",
-    "host/settings/",
-    "host/admin/",
-    "host/http/",
-    "host/server/",
-];
-
-/// Names that must not stand in code; comments and tests may speak of them.
-const NAMES: [Banned; 10] = [
-    Banned {
-        below: &[""],
-        name: ".unwrap()",
-        except: &["tests/"],
-        instead: "return an error, or `expect` with the proof",
-    },
-    Banned { below: &[""], name: "dbg!(", except: &[], instead: "log it, or remove it" },
-    Banned { below: &[""], name: "todo!(", except: &[], instead: "do it, or leave it out" },
-    Banned { below: &[""], name: "unimplemented!(", except: &[], instead: "do it, or leave it out" },
-    Banned { below: &["host/logic/"], name: "Instant::now", except: &[], instead: "take `Now` as an argument" },
-    Banned { below: &["host/logic/"], name: "SystemTime", except: &[], instead: "take `Now` as an argument" },
-    Banned { below: &["host/logic/"], name: "extern crate std", except: &[], instead: "the logic is no_std" },
-    Banned {
-        below: NODE,
-        name: "SystemTime::now",
-        except: &["host/os/src/clock.rs"],
-        instead: "ask `clock`: it is the node's only source of time",
-    },
-    Banned {
-        below: NODE,
-        name: "println!(",
-        except: &[],
-        instead: "it panics when nothing reads the output: use `Output`, or log it",
-    },
-    Banned {
-        below: &["host/node/", "host/sandbox/"],
-        name: "debug_assert",
-        except: &[],
-        instead: "no profile checks it in this crate: use `assert!`",
-    },
-];
 
 /// Marks of unfinished work, split so that this file does not hold them itself.
 const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
@@ -89,47 +34,6 @@ fn written(directory: &Path, into: &mut Vec<PathBuf>) {
 /// The path relative to the root, with forward slashes.
 pub(crate) fn shown(path: &Path) -> String {
     path.strip_prefix(root()).unwrap_or(path).to_string_lossy().into_owned()
-}
-
-fn breaches(path: &str, code: &str) -> Vec<String> {
-    let applies = |banned: &&Banned| {
-        banned.below.iter().any(|place| path.starts_with(place))
-            && !banned.except.iter().any(|except| path.starts_with(except))
-    };
-    let mut found = Vec::new();
-    for banned in NAMES.iter().filter(applies) {
-        for (number, _) in code.lines().enumerate().filter(|(_, line)| line.contains(banned.name)) {
-            found.push(format!("{path}:{}: {}: {}", number + 1, banned.name, banned.instead));
-        }
-    }
-    found
-}
-
-#[test]
-fn what_is_banned_has_a_replacement_and_is_not_there() {
-    let mut found = Vec::new();
-    for member in crates() {
-        let mut files = Vec::new();
-        rust_files(&root().join(member), &mut files);
-        for file in files {
-            let path = shown(&file);
-            let test = ["/tests.rs", "/testing.rs"].iter().any(|end| path.ends_with(end)) || path.contains("/tests/");
-            let test = test || path.starts_with("tests/arch/");
-            if !test {
-                found.extend(breaches(&path, &product_code(&read(&file))));
-            }
-        }
-    }
-    assert!(found.is_empty(), "{found:#?}");
-}
-
-#[test]
-fn a_banned_name_is_seen_in_code_and_not_in_comments_or_tests() {
-    let code = "// a.unwrap()\nfn f() { a.unwrap(); }\n#[cfg(test)]\nmod tests {\n    fn g() { b.unwrap(); }\n}\n";
-    assert_eq!(breaches("host/store/src/x.rs", &product_code(code)).len(), 1);
-    assert_eq!(breaches("tests/cluster/src/x.rs", &product_code(code)).len(), 0);
-    assert_eq!(breaches("host/os/src/clock.rs", "SystemTime::now()").len(), 0);
-    assert_eq!(breaches("host/node/src/runtime/event_loop.rs", "SystemTime::now()").len(), 1);
 }
 
 #[test]
