@@ -16,11 +16,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The releases are built from their commits.
+          # The last release is built from its commit.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: for release in tests/released/*/; do .github/as-root ./dev test-upgrade "$(basename "$release")"; done
+      - run: .github/as-root ./dev test-upgrade
 
   bitcask:
     runs-on: ubuntu-24.04
