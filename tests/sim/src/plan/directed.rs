@@ -163,8 +163,9 @@ static DIRECTED: &[Scenario] = &[
     scenario(
         "regions-gained-and-left",
         regions::regions_gained_and_left,
-        &[Bug::RegionGainsUnfetched, Bug::RegionLeavesUnfetched, Bug::HomeNotForwarded],
+        &[Bug::RegionGainsUnfetched, Bug::HomeNotForwarded],
     ),
+    scenario("regions-left-late", regions::regions_left_late, &[Bug::RegionLeavesUnfetched]),
     scenario("lagging-regions", regions::lagging_regions, &[Bug::RegionsAtOnce, Bug::RegionUnawaited]),
     scenario("regional-backups", regions::regional_backups, &[Bug::PackOneRegion]),
     scenario(

@@ -233,6 +233,11 @@ pub(super) fn regions_gained_and_left(seed: u64) -> Plan {
     plan.adjust(|regions| regions.delay_us = 3 * MS)
 }
 
+/// The keyspace stays in the second region for long enough that many writes exist only there when it leaves.
+pub(super) fn regions_left_late(seed: u64) -> Plan {
+    Plan { operations: 1_500, load_us: 6_000 * MS, every_us: 300 * MS, ..regions_gained_and_left(seed) }
+}
+
 /// The keyspace enters and leaves the second region, where one owner that lags can answer a read alone.
 pub(super) fn lagging_regions(seed: u64) -> Plan {
     let plan = Plan { workload: Workload::Carts, quorums: (3, 1, 3), keys: 2, ..with_faults(seed, &[Fault::Copies]) };
