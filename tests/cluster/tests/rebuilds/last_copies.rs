@@ -55,7 +55,7 @@ async fn a_node_in_doubt_is_not_ready_until_the_owners_that_it_needs_are_back() 
     ruin(cluster.node(2));
     cluster.nodes().take(2).for_each(Node::start);
     let address = cluster.node(2).client_address().to_string();
-    let waits = async |_: &Cluster| mks_at(&address, &["status"]).text().contains("NOT serving: n2 rebuilds");
+    let waits = async |_: &Cluster| mks_at(&address, &["status"]).text().contains("NOT serving: n2 is rebuilding");
     cluster.eventually("node 2 waits for node 3", waits).await;
     assert!(!cluster.node(2).is_ready());
     cluster.node_mut(3).start();
