@@ -104,14 +104,16 @@ def test_a_lifetime_is_changed_and_kept(keyspace, options):
 
 
 @pytest.mark.parametrize("options", [["--resolver", "keep-siblings"], ["--linearizable"]])
-def test_an_update_keeps_the_lifetime_only_if_asked(keyspace, options):
+def test_an_update_keeps_the_lifetime_unless_it_names_one(keyspace, options):
     client = keyspace(*options)
     client.update("k", lambda _: "a", ttl=3600, keep_ttl=True)
     end = client.get("k").expires
     client.update("k", lambda old: old + b"b", keep_ttl=True)
     assert end and (client.get("k").text, client.get("k").expires) == ("ab", end)
     client.update("k", lambda old: old)
-    assert client.get("k").expires is None
+    assert client.get("k").expires == end
+    client.update("k", lambda old: old, ttl=7200)
+    assert client.get("k").expires > end
 
 
 def test_a_counter_returns_its_value_also_to_a_retry(keyspace):

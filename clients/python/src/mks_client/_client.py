@@ -306,8 +306,8 @@ class AsyncClient:
 
         In a linearizable keyspace, `change` is called again if another client was faster. In a causal keyspace, a
         concurrent write becomes a sibling, and `merge` makes one value of siblings. Other keyspaces raise `Invalid`.
-        The new value has the lifetime `ttl`, or else the keyspace's default. With `keep_ttl`, that applies only to an
-        absent key, and any other expires when it would have. With `AsyncClient`, both functions may be async.
+        A value keeps its expiry, unless you pass `ttl` without `keep_ttl`. An absent key gets the lifetime `ttl`, or
+        else the keyspace's default. With `AsyncClient`, both functions may be async.
         """
         return await _updates.update(
             self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl), keep_ttl=keep_ttl

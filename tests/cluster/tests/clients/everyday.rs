@@ -97,7 +97,7 @@ pub(super) fn lifetimes_are_changed_and_kept(_: &Suite, driver: &Driver) {
     driver.ok(key.op_with("append", json!({"value": "b", "keep_ttl": true})));
     assert_eq!(expiry(&key), Some(first));
     driver.ok(key.op_with("append", json!({"value": "c"})));
-    assert_eq!(expiry(&key), None);
+    assert_eq!(expiry(&key), Some(first), "an update without a lifetime keeps it too");
     assert_eq!(driver.values(&key), ["abc"]);
 }
 
