@@ -107,14 +107,16 @@ def test_the_cache_keeps_python_objects_until_their_timeout():
 
 
 @pytest.mark.parametrize("options", [{}, {"KEY_FUNCTION": lambda key, _prefix, _version: key}])
-def test_a_cache_clears_only_its_own_keys(site, options):
-    own, other = (MksCache(site.addresses, {"OPTIONS": PATIENT, "KEY_PREFIX": name, **options}) for name in "ab")
+@pytest.mark.parametrize("prefix", ["", "shop"])
+def test_a_cache_clears_only_its_own_keys(site, options, prefix):
+    names = [prefix, f"{prefix}:1"]
+    own, other = (MksCache(site.addresses, {"OPTIONS": PATIENT, "KEY_PREFIX": name, **options}) for name in names)
     own.set("k", 1)
     other.set("k", 2)
     with Client(site.addresses, keyspace="cache", **PATIENT) as client:
-        client.put('"keyv"k', "3")
+        client.put(f"{prefix}:1:cart", "3")
         own.clear()
-        assert (own.get("k"), other.get("k"), client.get('"keyv"k').text) == (None, 2, "3")
+        assert (own.get("k"), other.get("k"), client.get(f"{prefix}:1:cart").text) == (None, 2, "3")
 
 
 def test_add_and_incr_are_atomic_and_incr_keeps_the_timeout(site):

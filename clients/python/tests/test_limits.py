@@ -11,7 +11,7 @@ from limits.strategies import FixedWindowRateLimiter
 
 import mks_client.limits  # noqa: F401
 from cluster import PATIENT, eventually
-from mks_client import Hits, errors
+from mks_client import Client, Hits, errors
 
 COUNTERS = ("--datatype", "pn-counter", "--linearizable")
 HUNDRED = parse("100/hour")
@@ -35,6 +35,16 @@ def test_a_limit_admits_exactly_its_amount_of_a_burst(cluster):
     assert limiter.hit(HUNDRED, "ada")
     assert limiter.storage.reset() == 2
     assert limiter.get_window_stats(HUNDRED, "bob").remaining == 100
+
+
+def test_a_reset_leaves_the_counters_of_other_programs(cluster):
+    name = cluster.keyspace(*COUNTERS)
+    storage = storage_of(cluster, name)
+    FixedWindowRateLimiter(storage).hit(HUNDRED, "ada")
+    with Client(cluster.addresses, keyspace=name, **PATIENT) as client:
+        views = client.counter("views/2026/10/day")
+        views.add(7)
+        assert (storage.reset(), views.value()) == (1, 7)
 
 
 def test_a_window_ends_although_the_hits_go_on(cluster):

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { promisify } from "node:util";
@@ -12,7 +13,7 @@ import { Client } from "mks-client";
 import { MksRateLimitStore } from "mks-client/express-rate-limit";
 import { MksStore } from "mks-client/express-session";
 import { KeyvMks } from "mks-client/keyv";
-import { Cluster, eventually, newKeyspace, PATIENT, PROJECT, run, test } from "./cluster.js";
+import { Cluster, eventually, newKeyspace, PATIENT, PROJECT, run, runScript, sharedCluster, test } from "./cluster.js";
 import { encoded, FakeNode, kv } from "./fake-node.js";
 
 declare module "express-session" {
@@ -20,6 +21,9 @@ declare module "express-session" {
     visits: number;
   }
 }
+
+/** A project has only one package of a name, so this one comes from the client's own dependencies for development. */
+const Keyv6: typeof Keyv = createRequire(join(PROJECT, "../build/clients/typescript/"))("keyv6").Keyv;
 
 /** An application that counts the visits of a session. `/slow` waits for the event `go` before it answers. */
 async function serve(store: MksStore, maxAge?: number) {
@@ -84,10 +88,13 @@ test("each request renews a session, and the store lists and clears the sessions
   const first = await expiry();
   assert.ok(first < Date.now() + 7_200_000);
   await eventually("a read renews it", async () => (await site.visit("/look")) === "1" && (await expiry()) > first);
+  await client.put("order", '{"cookie":"ginger"}', { ttlMs: 3_600_000 });
+  await client.put("settings", '{"cookie":{"path":"/"}}');
   assert.equal((await promisify(store.all.bind(store))())?.[0].visits, 1);
   assert.equal(await promisify(store.length.bind(store))(), 1);
   await promisify(store.clear.bind(store))();
   assert.equal(await site.visit("/look"), "undefined");
+  assert.equal((await client.scan().toArray()).length, 2, "the values of other programs stay");
 });
 
 test("a limit admits exactly its number of a burst, and takes hits back only within their window", async () => {
@@ -113,6 +120,60 @@ test("a limit admits exactly its number of a burst, and takes hits back only wit
   await Promise.all([1, 2, 3].map(() => store.decrement("ada")));
   assert.equal((await store.increment("ada")).totalHits, 1, "late refunds don't raise the limit");
   assert.equal((await client.counter("other:ada").hits()).count, 1);
+});
+
+test("equal limiters count apart, and each shares its counters with the other processes of its program", async () => {
+  using _ = await newKeyspace({ linearizable: true, dataType: "pn-counter" }, "limits");
+  const variables = { MKS_ADDR: (await sharedCluster()).addresses.join() };
+  const statuses = (...paths: string[]) =>
+    runScript(
+      `import { once } from "node:events";
+      import express from "express";
+      import { rateLimit } from "express-rate-limit";
+      import { MksRateLimitStore } from "mks-client/express-rate-limit";
+      const client = new Client(undefined, { keyspace: "limits", ...${JSON.stringify(PATIENT)} });
+      const app = express();
+      for (const [path, limit] of [["/login", 2], ["/signup", 2], ["/search", () => 1], ["/export", () => 1]]) {
+        const store = new MksRateLimitStore({ client });
+        app.get(path, rateLimit({ store, limit, windowMs: 3_600_000 }), (_, response) => response.end());
+      }
+      const server = app.listen(0, "127.0.0.1");
+      await once(server, "listening");
+      for (const path of ${JSON.stringify(paths)}) {
+        const url = "http://127.0.0.1:" + server.address().port + path;
+        process.stdout.write((await fetch(url, { headers: { connection: "close" } })).status + " ");
+      }
+      server.close();
+      client.close();`,
+      variables,
+    );
+  assert.equal(await statuses("/login", "/login", "/signup", "/search"), "200 200 200 200");
+  assert.equal(await statuses("/export", "/signup", "/signup", "/login", "/search"), "200 200 429 429 429");
+});
+
+test("a limiter that is created after an equal one has counted needs a prefix", async () => {
+  using client = await newKeyspace({ linearizable: true, dataType: "pn-counter" });
+  const limiter = (prefix?: string) => {
+    const store = new MksRateLimitStore({ client, prefix });
+    rateLimit({ store, limit: 7, windowMs: 3_600_000 });
+    return store;
+  };
+  const first = limiter();
+  await first.increment("ada");
+  await assert.rejects(limiter().increment("ada"), /create it at the start, or name it/);
+  assert.equal((await limiter("late").increment("ada")).totalHits, 1);
+  first.shutdown();
+  assert.equal((await limiter().increment("ada")).totalHits, 2, "a program may start again within its process");
+});
+
+test("a limiter counts and resets nothing of a prefix that begins with its own", async () => {
+  using client = await newKeyspace({ linearizable: true, dataType: "pn-counter" });
+  const [one, other, same] = ["api", "api1", "api1"].map((prefix) => new MksRateLimitStore({ client, prefix }));
+  for (const store of [one, other, same]) store.init({ windowMs: 3_600_000 });
+  await Promise.all([one.increment("10.0.0.1"), other.increment("0.0.0.1"), client.counter("api-calls").add(1)]);
+  await one.resetAll();
+  assert.deepEqual([await one.get("10.0.0.1"), (await same.get("0.0.0.1"))?.totalHits], [undefined, 1]);
+  assert.equal((await client.scan().toArray()).length, 2);
 });
 
 test("a limit admits nothing in a keyspace that is not linearizable, also if its node answers", async () => {
@@ -157,6 +218,32 @@ test("Keyv keeps values until their TTL, and clears only its own namespace", asy
   await one.clear();
   assert.deepEqual([await one.has("b:k"), await other.delete("k"), await other.delete("k")], [false, true, false]);
 });
+
+for (const [version, Cache] of Object.entries({ 5: Keyv, 6: Keyv6 })) {
+  test(`Keyv ${version} without a namespace clears no other cache, and no key of another program`, async () => {
+    using client = await newKeyspace({ linearizable: true });
+    const options = [{}, { namespace: "a" }, { namespace: "a::b" }];
+    const caches = options.map((option) => new Cache(new KeyvMks({ client }), option));
+    await Promise.all([client.put("k", "foreign"), ...caches.map((cache, index) => cache.set("k", index))]);
+    const values = () => Promise.all(caches.map((cache) => cache.get("k")));
+    await caches[0].clear();
+    assert.deepEqual(await values(), [undefined, 1, 2]);
+    await caches[1].clear();
+    assert.deepEqual(await values(), [undefined, undefined, 2]);
+    assert.equal((await client.get("k")).text, "foreign");
+  });
+
+  test(`Keyv ${version} can't take the adapter of another cache, and gets its own form of results`, async () => {
+    using client = await newKeyspace({ linearizable: true });
+    const store = new KeyvMks({ client });
+    const cache = new Cache(store, { namespace: "prices" });
+    assert.deepEqual(await cache.setMany([{ key: "tea", value: 3, ttl: 3_600_000 }]), [true]);
+    for (const options of [{}, { namespace: "stock" }]) assert.throws(() => new Cache(store, options), /one Keyv/);
+    assert.ok((await client.scan().toArray())[0].expires);
+    assert.deepEqual(await cache.hasMany(["tea", "absent"]), [true, false]);
+    assert.deepEqual(await cache.deleteMany(["tea", "absent"]), Cache === Keyv6 ? [true, false] : false);
+  });
+}
 
 test("the manual's program with all adapters passes tsc --strict, and runs as an ESM bundle", async () => {
   const manual = readFileSync("../../docs/clients/frameworks.md", "utf8").split("## Express")[1];

@@ -5,7 +5,6 @@ arguments of `Client`. The keyspace must be linearizable, and have the data type
 """
 
 import inspect
-import re
 import time
 from typing import Any
 
@@ -19,8 +18,8 @@ from ._client import AsyncClient
 
 # Enough for the failure of a node. The client's own default would let gunicorn kill a worker that waits twice.
 _TIMEOUT = 5.0
-# `limits` ends each key with its limit, such as /100/1/hour.
-_OWN_KEY = re.compile(rb"/\d+/\d+/[a-z]+\Z")
+# Begins each key, so that `reset` can tell them from the keys of other programs.
+_PREFIX = "mks-limits:"
 
 
 class MksStorage(Storage):
@@ -50,13 +49,13 @@ class MksStorage(Storage):
         return errors.Error
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._client.counter(key).hit(expiry, amount).count
+        return self._client.counter(_PREFIX + key).hit(expiry, amount).count
 
     def get(self, key: str) -> int:
-        return self._client.counter(key).value()
+        return self._client.counter(_PREFIX + key).value()
 
     def get_expiry(self, key: str) -> float:
-        expires = self._client.counter(key).hits().expires
+        expires = self._client.counter(_PREFIX + key).hits().expires
         return expires.timestamp() if expires else time.time()
 
     def check(self) -> bool:
@@ -68,8 +67,7 @@ class MksStorage(Storage):
 
     def reset(self) -> int:
         """Deletes the counters of all limits, and no other key of the keyspace."""
-        records = self._client.scan(values=False)
-        return delete_all(self._client, (record for record in records if _OWN_KEY.search(record.key)))
+        return delete_all(self._client, self._client.scan(prefix=_PREFIX, values=False))
 
     def clear(self, key: str) -> None:
-        self._client.delete(key)
+        self._client.delete(_PREFIX + key)

@@ -26,11 +26,11 @@ function report<T>(work: () => Promise<T>, callback: Callback<T> | undefined): v
   );
 }
 
-/** Undefined for a value of another program, such as a session of Django. */
+/** Undefined for a value of another program, such as a session of Django. Ours have a TTL and a cookie object. */
 function sessionIn(entry: Entry): SessionData | undefined {
   try {
     const value = JSON.parse(entry.text ?? "");
-    return value.cookie && value;
+    return entry.expires && value.cookie?.constructor === Object ? value : undefined;
   } catch {
     return undefined;
   }

@@ -11,9 +11,16 @@ export interface KeyvMksOptions {
   client?: Client | undefined;
 }
 
-/** A storage adapter for Keyv. It evicts nothing: a value stays until its TTL ends. */
+/** One write after the other, because a key may occur twice. */
+async function inTurn<Item>(items: Item[], write: (item: Item) => Promise<boolean>): Promise<boolean[]> {
+  const results = [];
+  for (const item of items) results.push(await write(item));
+  return results;
+}
+
+/** A storage adapter for one Keyv. It evicts nothing: a value stays until its TTL ends. */
 export class KeyvMks extends EventEmitter {
-  /** Keyv 5 sets this. Keyv 6 puts the namespace into the keys instead. */
+  /** Keyv sets this. */
   namespace?: string | undefined;
   /** Keyv 5 expects this property. */
   readonly opts = { url: "" };
@@ -26,6 +33,29 @@ export class KeyvMks extends EventEmitter {
     const { client } = options;
     this.#client = client ?? new Client(undefined, { keyspace: "cache" });
     this.#ownsClient = client === undefined;
+  }
+
+  /**
+   * Keyv 6 reads this first. It tells its namespace only to an adapter with all methods for several keys. Otherwise it
+   * puts the namespace into the keys, where a cache without one would clear them. Keyv 5 must not see these methods,
+   * because it expects other results of them.
+   */
+  get capabilities(): { expires: false } {
+    Object.assign(this, {
+      hasMany: (keys: string[]) => Promise.all(keys.map((key) => this.has(key))),
+      setMany: (entries: { key: string; value: string; ttl?: number }[]) =>
+        inTurn(entries, ({ key, value, ttl }) => this.set(key, value, ttl)),
+      deleteMany: (keys: string[]) => inTurn(keys, (key) => this.delete(key)),
+    });
+    return { expires: false };
+  }
+
+  /** Each Keyv subscribes to errors, and then sets the namespace. A second one would move the first into its own. */
+  override on(event: string | symbol, listener: Parameters<EventEmitter["on"]>[1]): this {
+    if (event === "error" && this.listenerCount(event) > 0) {
+      throw new TypeError("a KeyvMks serves one Keyv: create one for each, and listen for errors on the Keyv");
+    }
+    return super.on(event, listener);
   }
 
   /** The quotes keep one namespace from being a prefix of another. */
@@ -65,7 +95,7 @@ export class KeyvMks extends EventEmitter {
     }
   }
 
-  /** Deletes all keys of the namespace. */
+  /** Deletes all keys of the namespace. Having none counts as a namespace of its own. */
   async clear(): Promise<void> {
     await clear(this.#client, this.#key(""));
   }

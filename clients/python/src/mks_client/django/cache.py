@@ -3,12 +3,13 @@
 `LOCATION` may hold the addresses, and `OPTIONS` further arguments of `Client`. By default the keyspace is `cache`.
 """
 
+import json
 import pickle
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from .. import errors
 from .._adapters import delete_all, shared_client
@@ -28,13 +29,17 @@ class MksCache(BaseCache):
         self._arguments = {"addresses": location or None, "keyspace": "cache", **params.get("OPTIONS", {})}
 
     @property
+    def _own_prefix(self) -> str:
+        """The quotes keep one `KEY_PREFIX` from being the beginning of another, or of a key of another program."""
+        return f"django:{json.dumps(str(self.key_prefix), ensure_ascii=False)}"
+
+    @property
     def _client(self) -> Client:
         return shared_client(**self._arguments)
 
     def make_key(self, key: Any, version: int | None = None) -> str:
-        """Each key begins with `KEY_PREFIX` and a colon, also with a `KEY_FUNCTION`, so that `clear` finds it."""
-        made = super().make_key(key, version)
-        return made if self.key_func is default_key_func else f"{self.key_prefix}:{made}"
+        """Each key begins with `django:"KEY_PREFIX"`, also with a `KEY_FUNCTION`, so that `clear` finds it."""
+        return f"{self._own_prefix}{super().make_key(key, version)}"
 
     def _ttl(self, timeout: Any) -> float | None:
         """The lifetime of a value. None if the value has expired already."""
@@ -112,4 +117,4 @@ class MksCache(BaseCache):
 
     def clear(self) -> None:
         """Deletes the keys of all caches with this `KEY_PREFIX`."""
-        delete_all(self._client, self._client.scan(prefix=f"{self.key_prefix}:", values=False))
+        delete_all(self._client, self._client.scan(prefix=self._own_prefix, values=False))
