@@ -2,13 +2,15 @@
 //! `listen.http_origins` lists them.
 //!
 //! The headers `Sec-Fetch-Site` and `Origin` tell where a request comes from. A browser may omit both, as in a GET over
-//! plain HTTP. So a browser never writes with a GET: the node asks the user to confirm the write.
+//! plain HTTP. So a browser never writes with a GET: the node asks the user to confirm the write. Nor does any
+//! program but curl, because chats, mail filters and crawlers fetch the links that they see.
 
 use super::answer::Refusal;
 use axum::Router;
 use axum::http::header::{ACCEPT, HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
+use mks_format::fault::Fault;
 use std::sync::Arc;
 use std::time::Duration;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
@@ -20,7 +22,7 @@ const BROWSER_HEADERS: [&str; 5] = [SEC_FETCH_SITE, "sec-purpose", "origin", "re
 /// The HTML page that asks the user to confirm a write requested with `GET /set`. The page's form repeats the request
 /// as a POST, so that the browser adds an `Origin` header.
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
-    <p>This address writes a value. Nothing was written yet.</p>\n\
+    <p>This address writes a value. Nothing was written yet. A program must use POST.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";
 /// Prevents clickjacking: other pages may not embed the page on which a user confirms a write.
 const NO_FRAMES: (HeaderName, HeaderValue) =
@@ -82,6 +84,17 @@ pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
         || headers.get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"image/"))
         || BROWSER_HEADERS.iter().any(|name| headers.contains_key(*name));
     is_browser.then(|| (StatusCode::FORBIDDEN, [NO_FRAMES], Html(CONFIRM)).into_response())
+}
+
+/// Rejects a write with a GET, unless curl has sent it. No list could name all programs that follow links.
+pub(super) fn check_is_curl(headers: &HeaderMap) -> Result<(), Fault> {
+    if headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"curl/")) {
+        return Ok(());
+    }
+    Err(Fault::invalid(
+        "only curl may write with GET, because other programs fetch links to preview them. Nothing was written; send \
+         the same request with POST",
+    ))
 }
 
 /// Compares two origins, such as `http://10.0.0.1:7402`. If either has no scheme, like a `Host` header, only host and

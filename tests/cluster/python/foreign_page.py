@@ -50,8 +50,8 @@ class EmptyPage(BaseHTTPRequestHandler):
         self.end_headers()
 
 
-def ask(path):
-    with urlopen(f"http://{NODE}{path}") as answer:
+def ask(path, body=None):
+    with urlopen(f"http://{NODE}{path}", body) as answer:
         return answer.read().decode().strip()
 
 
@@ -60,7 +60,7 @@ def await_text(*texts):
 
 
 threading.Thread(target=ThreadingHTTPServer((HOST, int(SITE_PORT)), EmptyPage).serve_forever, daemon=True).start()
-ask("/set?key=a&value=mine")
+ask("/set", b"key=a&value=mine")
 with start_browser(f"host-resolver-rules=MAP foreign.example {HOST}, MAP store {HOST}") as browser:
     browser.set_script_timeout(60)
     # After rebinding, the script of the page runs in the origin of the node's port.

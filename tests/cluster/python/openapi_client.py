@@ -65,7 +65,7 @@ def values_keep_their_bytes():
     assert call("get", "default", key).payload.read() == value
     call("delete", "default", key)
     assert call("get", "default", key, status=404).error.reason == "NOT_FOUND"
-    call("set_text", key="text", value="one")
+    call("set_text", key="text", value="one", status=400)
     call("set_text_from_body", key="text", body=raw("café".encode()))
     assert call("get_text", key="text") == "café"
 

@@ -191,6 +191,9 @@ pub(crate) async fn set_text(
         return question;
     }
     let written = async {
+        if method != Method::POST {
+            origin::check_is_curl(&headers)?;
+        }
         let mut params = Params::parse(query(&uri), &["key", "value"])?;
         let (mut key, mut value) = (params.take("key"), params.take("value"));
         let options = Some(write_options(&mut params, &headers)?);

@@ -59,8 +59,10 @@ fn parse(answer: &[u8]) -> Page {
 pub(crate) async fn ask_with(node: &FakeNode, method: &str, path: &str, headers: &str, body: &[u8]) -> Page {
     let length = body.len();
     let host = if headers.starts_with("host: ") { "" } else { "host: n\r\n" };
-    let head =
-        format!("{method} {path} HTTP/1.1\r\n{host}connection: close\r\ncontent-length: {length}\r\n{headers}\r\n");
+    let agent = if headers.contains("user-agent: ") { "" } else { "user-agent: curl/8.14.1\r\n" };
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\n{host}{agent}connection: close\r\ncontent-length: {length}\r\n{headers}\r\n"
+    );
     parse(&raw(node.http, &[head.as_bytes(), body].concat()).await)
 }
 

@@ -2,7 +2,7 @@
 
 use super::access::{Guarded, root};
 use super::fake::FakeNode;
-use super::http::{ask, ask_with};
+use super::http::{ask, ask_with, raw};
 use super::openapi::operations;
 use mks::service::handle::Site;
 use std::sync::Arc;
@@ -68,8 +68,21 @@ async fn a_browser_writes_with_a_get_only_after_a_confirmation() {
     assert!(node.seen().is_empty());
     let button = "origin: http://n\r\ncontent-type: application/x-www-form-urlencoded\r\n";
     assert_eq!(ask_with(&node, "POST", SET, button, b"").await.text(), "ok\n");
-    let node_js = "user-agent: node\r\nsec-fetch-mode: cors\r\n";
-    assert_eq!(ask_with(&node, "GET", SET, node_js, b"").await.text(), "ok\n");
+}
+
+#[tokio::test]
+async fn only_curl_writes_with_a_get() {
+    let node = FakeNode::start().await;
+    for agent in ["Slackbot-LinkExpanding 1.0", "facebookexternalhit/1.1", "Microsoft Office/16.0", "libcurl/8", ""] {
+        let page = ask_with(&node, "GET", SET, &format!("user-agent: {agent}\r\n"), b"").await;
+        assert!(page.error() == (400, "INVALID".into()) && page.text().contains("with POST"), "{agent}");
+    }
+    let nameless = format!("GET {SET} HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n");
+    assert!(raw(node.http, nameless.as_bytes()).await.starts_with(b"HTTP/1.1 400"));
+    assert!(node.seen().is_empty());
+    for (method, headers) in [("GET", "user-agent: curl/7.29.0\r\n"), ("POST", "user-agent: node\r\n")] {
+        assert_eq!(ask_with(&node, method, SET, headers, b"").await.text(), "ok\n");
+    }
 }
 
 #[tokio::test]

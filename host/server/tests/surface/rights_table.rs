@@ -118,7 +118,8 @@ async fn http_status(node: &FakeNode, token: &str, verb: &str, path: &str) -> u1
     };
     let header = if token.is_empty() { String::new() } else { format!("authorization: Bearer {token}\r\n") };
     let (mut stream, mut line) = (TcpStream::connect(node.http).await.unwrap(), [0; "HTTP/1.1 200".len()]);
-    stream.write_all(format!("{verb} {path}{query} HTTP/1.1\r\nhost: n\r\n{header}\r\n").as_bytes()).await.unwrap();
+    let request = format!("{verb} {path}{query} HTTP/1.1\r\nhost: n\r\nuser-agent: curl/8.14.1\r\n{header}\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_exact(&mut line).await.unwrap();
     std::str::from_utf8(&line[9..]).unwrap().parse().unwrap()
 }
