@@ -5,6 +5,7 @@ use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
+use crate::overruled;
 use crate::resend::has_unfinished_item;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
@@ -121,12 +122,12 @@ impl Client {
         {
             **token = Bytes::copy_from_slice(&page.session);
         }
-        Ok(page)
+        overruled::check_page(page, request.next)
     }
 
     async fn write(&self, operation: Operation) -> Result<WriteResponse, Error> {
         match self.call(Retry::Write, operation).await? {
-            Answer::Written(written) => Ok(written),
+            Answer::Written(written) => overruled::check_write(written),
             _ => Err(mismatch().into()),
         }
     }
@@ -208,7 +209,7 @@ impl Client {
 
     async fn write_items(&self, batch: Operation) -> Result<BatchResponse, Error> {
         match self.call(Retry::Write, batch).await? {
-            Answer::Batch(results) => Ok(results),
+            Answer::Batch(results) => Ok(overruled::fail_items(results)),
             _ => Err(mismatch().into()),
         }
     }

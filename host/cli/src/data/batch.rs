@@ -142,8 +142,6 @@ impl<R: Read> ChunkReader<R> {
 #[derive(Default)]
 struct WriteCounts {
     written: u64,
-    /// The deletes among the written items that the resolver has overruled.
-    overruled: u64,
     failed: u64,
     /// The failed items that did not reach their quorum.
     quorum_missed: u64,
@@ -154,9 +152,8 @@ impl WriteCounts {
     fn add(&mut self, positions: &[InputPosition], results: Vec<BatchResult>) {
         for (position, BatchResult { result }) in positions.iter().zip(results) {
             let detail = match result {
-                Some(ItemResult::Written(written)) => {
+                Some(ItemResult::Written(_)) => {
                     self.written += 1;
-                    self.overruled += u64::from(written.overruled);
                     continue;
                 }
                 Some(ItemResult::Error(detail)) => detail,
@@ -232,14 +229,9 @@ fn report(tally: &WriteCounts, output: &Output) -> Result<(), Failure> {
             failure
         })
         .collect();
-    let WriteCounts { written, overruled, failed, .. } = tally;
-    let mut summary = json!({ "written": written, "failed": failed, "failures": failures });
-    let mut text = format!("{written} written, {failed} failed");
-    if *overruled > 0 {
-        summary["overruled"] = (*overruled).into();
-        text += &format!(". The resolver has overruled {overruled} of the deletes; see `--deletes erase`");
-    }
-    output.result(&summary, |_| text.clone())?;
+    let WriteCounts { written, failed, .. } = tally;
+    let summary = json!({ "written": written, "failed": failed, "failures": failures });
+    output.result(&summary, |_| format!("{written} written, {failed} failed"))?;
     if tally.failed == 0 {
         return Ok(());
     }

@@ -9,7 +9,6 @@ use crate::ui::units;
 use bytes::Bytes;
 use clap::Args;
 use mks_client::{Client, Error};
-use mks_logic::cluster::DEFAULT_KEYSPACE;
 use mks_proto::v1::{DeleteIfRequest, DeleteRangeRequest, DeleteRequest};
 use serde_json::json;
 use std::time::Duration;
@@ -77,35 +76,23 @@ pub(crate) async fn delete(client: &Client, args: &DeleteArgs, output: &Output) 
     };
     let advice = |key: &str| format!("this key has sort keys, which stay; `mks del {key} --all` deletes them");
     mention_sort_keys(client, &args.key, output, advice).await;
-    report_write(&deleted, output)?;
-    if deleted.overruled {
-        output.remark(&erase_advice(&args.key.key().keyspace));
-    }
-    Ok(())
-}
-
-fn erase_advice(keyspace: &str) -> String {
-    let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace };
-    format!("note: to let deletes always remove values, run `mks keyspace alter {keyspace} --deletes erase`")
+    report_write(&deleted, output)
 }
 
 /// Deletes a range page by page, and prints the count even after a failure.
 async fn delete_many(client: &Client, mut request: DeleteRangeRequest, output: &Output) -> Result<(), Failure> {
-    let (mut count, mut overruled) = (0, 0);
+    let mut count = 0;
     let bar = progress("keys deleted", None);
     let failure = loop {
         let delete_page = async || client.delete_range(request.clone()).await;
         match retry(delete_page, |error| error.is_rate_limited().then_some(RATE_PAUSE)).await {
             Err(error) => break Some(error),
             Ok(page) => {
-                let is_repeated = page.error.is_some();
-                count += page.count.saturating_sub(page.overruled);
-                // A page that is repeated lists its overruled keys again.
-                overruled += if is_repeated { 0 } else { page.overruled };
+                count += page.count;
                 bar.set_position(count);
                 match page.error.map(|detail| Error::Refused(Box::new(detail))) {
                     // Repeating a page makes progress if it has deleted some keys.
-                    Some(error) if !error.is_transient() || page.count == page.overruled => break Some(error),
+                    Some(error) if !error.is_transient() || page.count == 0 => break Some(error),
                     _ if page.next.is_empty() => break None,
                     _ => request.next = page.next,
                 }
@@ -115,20 +102,12 @@ async fn delete_many(client: &Client, mut request: DeleteRangeRequest, output: &
     bar.finish_and_clear();
     if count > 0 || failure.as_ref().is_none_or(Error::may_have_happened) {
         let keys = units::keys(count);
-        output.result(&json!({ "count": count, "overruled": overruled, "complete": failure.is_none() }), |_| {
-            match failure {
-                None if overruled > 0 => {
-                    format!("{keys} deleted. The resolver has overruled the delete of {}", units::keys(overruled))
-                }
-                None => format!("{keys} deleted; not atomic, so keys that were written meanwhile may remain"),
-                Some(_) => {
-                    format!("at least {keys} deleted before the error; run the command again to delete the rest")
-                }
+        output.result(&json!({ "count": count, "complete": failure.is_none() }), |_| match failure {
+            None => format!("{keys} deleted; not atomic, so keys that were written meanwhile may remain"),
+            Some(_) => {
+                format!("at least {keys} deleted before the error; run the command again to delete the rest")
             }
         })?;
-    }
-    if overruled > 0 {
-        output.remark(&erase_advice(&request.key.unwrap_or_default().keyspace));
     }
     failure.map_or(Ok(()), |error| Err(error.into()))
 }

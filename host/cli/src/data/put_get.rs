@@ -109,7 +109,6 @@ pub(super) fn report_write(written: &WriteResponse, output: &Output) -> Result<(
         let WriteResponse { acks, hints, .. } = written;
         let owners = format!("OK, on {acks} owner{} at least", if *acks == 1 { "" } else { "s" });
         match hints {
-            _ if written.overruled => "the keyspace's resolver has overruled the delete, so the value stays".to_owned(),
             0 => owners,
             1 => format!("{owners}, and 1 fallback node keeps it for an owner that did not answer"),
             hints => format!("{owners}, and {hints} fallback nodes keep it for owners that did not answer"),
@@ -119,10 +118,7 @@ pub(super) fn report_write(written: &WriteResponse, output: &Output) -> Result<(
 
 fn write_json(written: &WriteResponse) -> Value {
     let WriteResponse { acks, hints, context, .. } = written;
-    let mut done = json!({ "acks": acks, "hints": hints, "context": context_json(context) });
-    if written.overruled {
-        done["overruled"] = true.into();
-    }
+    let done = json!({ "acks": acks, "hints": hints, "context": context_json(context) });
     with_revision(with_written(done, written.written), written.revision)
 }
 

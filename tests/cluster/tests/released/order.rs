@@ -9,7 +9,7 @@ use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_at};
 use std::path::PathBuf;
 
 const BEFORE: &str = "
-mks keyspace create shop --datatype stock --w 1 --durability os
+mks keyspace create shop --datatype stock --w 1 --durability os --ttl 7d
 mks keyspace create notes --datatype words@0.6.0
 mks keyspace create hits --datatype pn-counter
 mks apply lamp add 3 -k shop
@@ -42,6 +42,10 @@ async fn a_cluster_of_a_release_is_upgraded_and_its_stock_moves_to_a_linearizabl
     done(&install(&cluster, 1, &built.ordered));
     succeeds(&cluster, BEFORE);
     fails(&cluster, "mks counter add k --get -k hits", "is not linearizable");
+    succeeds(&cluster, "mks keyspace create texts --resolver longest --deletes resolve; mks put k long -k texts");
+    for delete in ["mks del k", "mks del k --all", r#"echo '{"delete": "k"}' | mks batch"#] {
+        fails(&cluster, &format!("{delete} -k texts"), "[DELETE_OVERRULED]");
+    }
 
     upgrade(&mut cluster, 1).await;
     let (mut component, file) = (std::fs::read(&built.words).unwrap(), cluster.path("other.wasm"));
@@ -59,6 +63,7 @@ async fn a_cluster_of_a_release_is_upgraded_and_its_stock_moves_to_a_linearizabl
     assert_eq!(report.matches("NOT_LINEARIZABLE").count(), 2, "{report}");
     let start = report.find("mks export shop.jsonl").unwrap();
     succeeds(&cluster, report[start..].lines().next().unwrap());
+    assert!(succeeds(&cluster, "mks keyspace show shop-2 --json").contains("604800000"), "the TTL is kept");
     succeeds(&cluster, &format!("{RESTORE} --keyspace shop --as restored"));
     for keyspace in ["shop-2", "restored"] {
         succeeds(&cluster, &format!("mks apply lamp take 3 -k {keyspace}"));
