@@ -219,7 +219,9 @@ async fn values_and_states_are_exported_and_imported() {
     let file = cluster.path("states.jsonl").display().to_string();
     json(&cluster, &format!("export {file} --states --keyspace counts"));
     json(&cluster, &format!("import {file} --keyspace restored"));
+    assert_eq!(json(&cluster, &format!("import {file} --keyspace restored"))["failed"], 0, "the state is the same");
     json(&cluster, "counter add c 2 --keyspace restored");
+    crate::security::fails(&cluster, &format!("mks import {file} --keyspace restored"), "--overwrite");
     assert_eq!(json(&cluster, "counter get c --keyspace restored")["value"], 7);
 }
 

@@ -73,6 +73,13 @@ async fn a_counter_is_deleted_expires_and_moves_through_an_export() {
         let file = cluster.path(&format!("hits.{format}")).display().to_string();
         hits(&format!("export {file} --states"));
         ok(&cluster, &format!("import {file} --keyspace {format}"));
+        let import = format!("import {file} --keyspace {format}");
+        ok(&cluster, &import);
+        ok(&cluster, &format!("counter add page 1 --keyspace {format}"));
+        let repeated = mks(&cluster, &import);
+        assert!(repeated.status == 1 && repeated.stderr.contains("--overwrite"), "{repeated:?}");
+        assert_eq!(ok(&cluster, &format!("counter get page --keyspace {format}")), "3", "an import undoes nothing");
+        ok(&cluster, &format!("{import} --overwrite"));
         assert_eq!(json(&ok(&cluster, &format!("export --values --keyspace {format}"))), exported);
         for other in ["tags", "default"] {
             let refused = mks(&cluster, &format!("import {file} --keyspace {other}"));

@@ -84,8 +84,9 @@ async fn a_check_lists_invalid_documents_and_a_patch_repairs_them() {
 
     assert_eq!(shell.succeeds("mks get bad -k orders"), r#"{"total":-1}"#);
     shell.fails(r#"mks apply bad '{"state": "paid"}' -k orders"#, 1, &["/total", "[VALUE_REFUSED]"]);
-    let imported =
-        shell.run("mks export all.jsonl --states -k orders; mks import all.jsonl -k orders --skip-bad bad.jsonl");
+    let imported = shell.run(
+        "mks export all.jsonl --states -k orders; mks import all.jsonl -k orders --overwrite --skip-bad bad.jsonl",
+    );
     assert_eq!(shell.succeeds("grep -c key bad.jsonl"), "1", "{imported:?}");
     shell.succeeds(r#"mks touch bad --ttl 1h -k orders; mks apply bad '{"total": 2}' -k orders"#);
     assert_eq!(shell.json("keyspace check orders")["refused"], 0);

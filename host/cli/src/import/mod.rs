@@ -57,7 +57,7 @@ Values that are numbers, objects or lists are stored as their JSON text. Bytes t
 text come in "key_base64", "sort_base64" and "value_base64". "expires_ms" is the time of expiry
 in Unix milliseconds; expired values are left out.
 Files of `mks export` come back as they were. States of a data type need a keyspace of that
-type, and replace its values. Importing a file twice writes everything twice."#;
+type, and fill only keys without a value. Other lines are puts, and each import repeats them."#;
 
 /// `mks import`
 #[derive(Clone, Debug, Args)]
@@ -81,6 +81,9 @@ pub(super) struct ImportArgs {
     /// Accept an export of only some fields. Each of its items replaces the whole value of its key
     #[arg(long)]
     partial: bool,
+    /// Let states of a data type replace the values that their keys have. That undoes later operations
+    #[arg(long)]
+    overwrite: bool,
     /// Begin with this line, after an import that stopped
     #[arg(long, value_name = "LINE", default_value_t = 1)]
     from_line: u64,
@@ -193,6 +196,7 @@ struct Import<'a> {
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
     let mut sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
+    sender.overwrites_states = args.overwrite;
     let InputFile { kind, format, title, unused, entries } = InputFile::open(&args.file, &args.options)?;
     let start = bad_lines::file_start(&title, &args.options);
     sender.bad_lines = args.skip_bad.as_deref().map(|path| BadLines::create(path, kind, start, output)).transpose()?;

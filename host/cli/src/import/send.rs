@@ -6,11 +6,14 @@ use super::repeats::RepeatedKeys;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
 use crate::ui::output::remark;
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, iter};
 use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
-use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
+use mks_proto::v1::{
+    BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, RangeRequest, ReadOptions, Show, WriteOptions,
+};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -78,6 +81,8 @@ pub(super) struct BatchSender {
     pub(super) bad_lines: Option<BadLines>,
     /// Set if the puts are states of this data type. Call [`Self::finish`] before changing it.
     pub(super) data_type: Option<String>,
+    /// Whether a state may replace the value of its key.
+    pub(super) overwrites_states: bool,
 }
 
 impl BatchSender {
@@ -97,6 +102,7 @@ impl BatchSender {
             tally: PutCounts::default(),
             bad_lines: None,
             data_type: None,
+            overwrites_states: false,
         })
     }
 
@@ -134,7 +140,7 @@ impl BatchSender {
         let puts = std::mem::take(&mut self.puts);
         let options = self.options.clone();
         if self.data_type.is_some() {
-            self.in_flight.push(Box::pin(write_states(client, puts, options)));
+            self.in_flight.push(Box::pin(write_states(client, puts, options, self.overwrites_states)));
         } else {
             self.in_flight.push(Box::pin(write(client, puts, options)));
         }
@@ -212,8 +218,45 @@ async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<
     Ok(puts.into_iter().zip(failures).collect())
 }
 
-async fn write_states(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<PutResults, Error> {
-    iter(puts).map(|put| write_state(&client, put, &options)).buffer_unordered(STATE_REQUESTS).try_collect().await
+/// Writes states. Unless it `overwrites`, it leaves each key that has a value, whose operations the state would undo.
+async fn write_states(
+    client: Client,
+    puts: Vec<Put>,
+    options: WriteOptions,
+    overwrites: bool,
+) -> Result<PutResults, Error> {
+    let (client, options) = (&client, &options);
+    let write = |put: Put| async move {
+        let stored = if overwrites { None } else { stored_state(client, &put.item, options).await? };
+        match stored {
+            None => write_state(client, put, options).await,
+            // An interrupted import can run again.
+            stored if stored == put.item.value => Ok((put, None)),
+            Some(_) => {
+                let message = "the key already has another value, which stays. --overwrite replaces it, and so undoes \
+                               the operations that the file lacks";
+                Ok((put, Some(PutFailure { message: message.to_owned(), is_invalid: false })))
+            }
+        }
+    };
+    iter(puts).map(write).buffer_unordered(STATE_REQUESTS).try_collect().await
+}
+
+/// The state that the key of `item` has now. Only a range shows states, and a key is the first with its own prefix.
+async fn stored_state(client: &Client, item: &BatchItem, options: &WriteOptions) -> Result<Option<Bytes>, Error> {
+    let mut key = item.key.clone().unwrap_or_default();
+    let (deadline_ms, region) = (options.deadline_ms, options.region.clone());
+    let request = RangeRequest {
+        prefix: std::mem::take(&mut key.sort_key),
+        key: Some(key),
+        limit: Some(1),
+        show: Show::States.into(),
+        options: Some(ReadOptions { deadline_ms, region, ..ReadOptions::default() }),
+        ..RangeRequest::default()
+    };
+    let page = retry(async || client.range(request.clone()).await, write_pauses()).await?;
+    let found = page.items.into_iter().find(|found| found.sort_key == request.prefix);
+    Ok(found.and_then(|found| Some(found.record?.version?.value)))
 }
 
 /// Writes one state, and retries it with the same request id. Returns the put with its error, if the state is refused.

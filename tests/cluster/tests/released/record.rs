@@ -264,7 +264,7 @@ for MKS_ADDR in ${MKS_ADDR//,/ }; do
   mks view show --keyspace tickets
   mks counter add page --keyspace hits --ttl 1d
   mks export --states --keyspace views >states.jsonl
-  mks import states.jsonl --keyspace views
+  mks import states.jsonl --keyspace views --overwrite
   mks put cart tea --keyspace carts
   mks get cart --keyspace carts || true
   mks touch ada --ttl 1d --keyspace names
