@@ -9,6 +9,7 @@ use self::drop::{DropArgs, drop_keyspace, find};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use super::outages::{confirm_outages, outages_text};
+use super::outcome::{list_keyspaces, overtaken, wanted_copies};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, spinner, table};
@@ -21,7 +22,7 @@ use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
     self, AlterKeyspaceRequest, CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse,
-    KeyspaceUsage, ListKeyspacesRequest, UsageRequest, UsageResponse,
+    KeyspaceUsage, UsageRequest, UsageResponse,
 };
 use plugins::{Binding, PluginArgs};
 use serde_json::{Value, json};
@@ -180,8 +181,7 @@ async fn create(
 }
 
 async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
-    let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-    let all = client.admin(Retry::Read, ask).await?.keyspaces;
+    let all = list_keyspaces(client).await?;
     let usage = usage(client, output).await;
     let json: Vec<_> = all.iter().map(|one| json_with_usage(one, &usage)).collect();
     output.result(&json, |_| list_text(&all, &usage))
@@ -286,10 +286,13 @@ async fn alter(
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
         moves::wait_for_submitted(client, &until, output).await?;
-        let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-        let all = client.admin(Retry::Read, ask).await?.keyspaces;
-        let is_it = |one: &KeyspaceResponse| one.keyspace.as_ref().is_some_and(|keyspace| keyspace.name == name);
-        altered = all.into_iter().find(is_it).unwrap_or(altered);
+        let found = list_keyspaces(client).await?.into_iter().find(|one| one.id == altered.id);
+        let found = found.ok_or_else(|| overtaken(&[format!("keyspace {name} is dropped")]))?;
+        let (n, r, w) = wanted_copies(&found);
+        if altered.next.is_some() && (n, r, w) != wanted_copies(&altered) {
+            return Err(overtaken(&[format!("keyspace {name} has n = {n}, r = {r} and w = {w}")]));
+        }
+        altered = found;
     }
     let mut json = keyspace_json(&altered);
     if definition.validator.is_some() || !behind.is_empty() {

@@ -1,5 +1,6 @@
 //! `mks moves`: shows the progress of rebalancing. Also lets other commands wait until a rebalancing has completed.
 
+use super::outcome;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::units;
@@ -7,6 +8,7 @@ use clap::Args;
 use futures_util::future::join_all;
 use mks_client::{Channel, Client, Retry, connect};
 use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::wish::Wish;
 use mks_proto::v1::{
     ListRegionsRequest, ListRegionsResponse, MoveWay, MovesRequest, MovesResponse, PartitionMove, Standing,
 };
@@ -46,7 +48,7 @@ pub(crate) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
         let MovesResponse { epoch, asked, leaving, keyspaces, rebuilds, .. } = client.admin(Retry::Read, ask).await?;
         let rebuilt = rebuilds.iter().map(|rebuild| rebuild.node).collect();
         let until = AwaitedChanges { epoch, asked, leaving, keyspaces, rebuilt, ..AwaitedChanges::default() };
-        wait(client, &until, output).await?;
+        wait(&with_staying_members(client, &until.leaving).await?, &until, output).await?;
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all moves have ended".to_owned());
     }
     let mut before = snapshot(client).await?;
@@ -254,6 +256,8 @@ pub(crate) struct AwaitedChanges {
     pub(crate) epoch: u64,
     /// Number of membership requests that must have been applied.
     pub(super) asked: u64,
+    /// The changes of members that must still hold at the end.
+    pub(super) wishes: Vec<Wish>,
     /// Nodes that must have left.
     pub(super) leaving: Vec<u64>,
     /// Keyspaces that must have their new number of copies.
@@ -281,14 +285,23 @@ pub(super) async fn list_regions(client: &Client) -> Result<ListRegionsResponse,
     Ok(client.admin(Retry::Read, ask).await?)
 }
 
-/// Waits for a change that the cluster has accepted. An error says so, because its cause is only about the wait.
+/// Waits for a change that the cluster has accepted, and fails if a later change has cancelled a part of it.
 pub(super) async fn wait_for_submitted(
     client: &Client,
     until: &AwaitedChanges,
     output: &Output,
 ) -> Result<(), Failure> {
+    let differences = async {
+        let client = &with_staying_members(client, &until.leaving).await?;
+        let before = if until.all_keyspaces { outcome::list_keyspaces(client).await? } else { Vec::new() };
+        wait(client, until, output).await?;
+        let mut differences = outcome::unmet_wishes(&until.wishes, &client.members().await?);
+        differences.extend(outcome::cancelled_rises(&before, &outcome::list_keyspaces(client).await?));
+        Ok::<_, Failure>(differences)
+    };
     let state = "Only --wait has failed: the change was accepted, and continues. See `mks moves`";
-    wait(client, until, output).await.map_err(|cause| Failure::Interrupted(Box::new(cause), state.to_owned()))
+    let differences = differences.await.map_err(|cause| Failure::Interrupted(Box::new(cause), state.to_owned()))?;
+    if differences.is_empty() { Ok(()) } else { Err(outcome::overtaken(&differences)) }
 }
 
 /// Waits until the changes have completed, with a progress bar.
@@ -296,14 +309,13 @@ pub(super) async fn wait_for_submitted(
 /// # Errors
 /// When no node answers. The changes continue.
 async fn wait(client: &Client, until: &AwaitedChanges, output: &Output) -> Result<(), Failure> {
-    let client = with_staying_members(client, &until.leaving).await?;
     let bar = progress("moving", Some(0));
     let mut last = (Instant::now(), None);
     let mut said: Vec<String> = Vec::new();
     loop {
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
         let now = client.admin(Retry::Read, ask).await?;
-        if until.is_fulfilled(&now) && until.is_region_gone(&client).await? {
+        if until.is_fulfilled(&now) && until.is_region_gone(client).await? {
             bar.finish_and_clear();
             return Ok(());
         }

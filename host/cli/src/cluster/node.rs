@@ -155,10 +155,10 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
     if let NodeCommand::Rebuild(args) = command {
         return rebuild(client, args, output).await;
     }
-    let Some((wishes, ChangeArgs { asked, force })) = command.requested_changes() else {
+    let Some((changes, ChangeArgs { asked, force })) = command.requested_changes() else {
         return list(client, output).await;
     };
-    let wishes: Vec<Wish> = wishes.into_iter().map(|change| Wish { wish: Some(change) }).collect();
+    let wishes: Vec<Wish> = changes.iter().map(|change| Wish { wish: Some(change.clone()) }).collect();
     let ask = |mut admin: Admin| {
         let request = PlanChangeRequest { wishes: wishes.clone(), force };
         async move { admin.plan_change(request).await }
@@ -175,7 +175,8 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
     };
     let plan = client.admin(Retry::Write, ask).await?;
     if asked.wait {
-        let until = AwaitedChanges { leaving: command.leaving().to_vec(), ..AwaitedChanges::default() };
+        let until =
+            AwaitedChanges { wishes: changes, leaving: command.leaving().to_vec(), ..AwaitedChanges::default() };
         wait_for_plan(client, &plan, until, output).await?;
     }
     output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(&plan)))

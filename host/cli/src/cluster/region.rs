@@ -10,8 +10,10 @@ use clap::Subcommand;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::change_region_request::Change;
+use mks_proto::v1::wish::Wish;
 use mks_proto::v1::{
-    AddRegion, ChangeRegionRequest, ListRegionsResponse, LoweredKeyspace, RegionPlan, RegionStatus, RemoveRegion,
+    AcceptNode, AddRegion, ChangeRegionRequest, ListRegionsResponse, LoweredKeyspace, RegionPlan, RegionStatus,
+    RemoveRegion,
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -67,8 +69,9 @@ pub(crate) async fn region(client: &Client, command: RegionCommand, output: &Out
             output.result(&list_json(&list), |_| list_text(&list))
         }
         RegionCommand::Add { name, nodes, witness, copies, how } => {
+            let wishes = nodes.iter().map(|&node| Wish::Accept(AcceptNode { node })).collect();
             let change = Change::Add(AddRegion { name, nodes, witness, copies });
-            request(client, change, how, AwaitedChanges::default(), output).await
+            request(client, change, how, AwaitedChanges { wishes, ..AwaitedChanges::default() }, output).await
         }
         RegionCommand::Remove { name, force, yes, mut how } => {
             let change = Change::Remove(RemoveRegion { name: name.clone(), force });
