@@ -23,7 +23,7 @@ pub use load::{history, keep_history, traffic};
 pub use losses::copies::{few_copies, lowered_copies};
 pub use memory::log_engine_memory;
 pub use nodes::advice_if_lost;
-pub use plugins::disputed;
+pub use plugins::{commands_for_order, disputed};
 pub use quorums::partition_counts;
 pub(crate) use quorums::request_fault;
 pub use ready::not_ready;

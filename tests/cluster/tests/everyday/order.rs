@@ -71,6 +71,14 @@ async fn a_version_that_declares_an_order_reaches_only_linearizable_keyspaces() 
     create(&cluster, settings("loose", Some("words@0.1.0"), false)).await;
     create(&cluster, settings("strict", Some("words@0.1.0"), true)).await;
     fails(&cluster, "mks keyspace alter loose --datatype words@0.6.0", "mks export loose.jsonl --states");
+    succeeds(&cluster, "mks apply lasting add red -k loose");
+    succeeds(&cluster, "mks keyspace alter loose --ttl 7d --validator json-schema --param schema=true");
+    let advice = "mks keyspace alter loose --datatype words@0.6.0 2>&1 | cut -s -d'`' -f2";
+    succeeds(&cluster, &succeeds(&cluster, &format!("{advice} || true")));
+    let [loose, copy] = ["loose", "loose-2"].map(|name| done(&ask(&cluster, 1, &["keyspace", "show", name])));
+    assert!(copy["ttl_ms"] == 604_800_000 && copy["validator"] == loose["validator"], "{copy}");
+    assert!(!succeeds(&cluster, "mks export --states -k loose-2").contains("expires_ms"));
+    succeeds(&cluster, "mks keyspace alter loose --no-validator");
     succeeds(&cluster, "mks keyspace alter strict --datatype words@0.6.0");
     for keyspace in ["new", "loose", "strict"] {
         printed(&cluster, &format!("apply k add red -k {keyspace}"));

@@ -2,6 +2,7 @@
 
 use crate::backup;
 use mks::service::handle::Handle;
+use mks::service::status::commands_for_order;
 use mks_format::fault::Fault;
 use mks_logic::cluster::{Copies, Keyspace, State};
 use mks_logic::port::{Durability, Role};
@@ -51,7 +52,7 @@ pub(in crate::service) async fn check_new_version(
          values to a new keyspace: `{}`",
         changed.resolver,
         changed.name,
-        changed.commands_for_order()
+        commands_for_order(state, changed)
     )))
 }
 

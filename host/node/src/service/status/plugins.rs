@@ -2,7 +2,7 @@
 
 use crate::service::handle::Handle;
 use mks_format::warning::{Code, Warning, quoted};
-use mks_logic::cluster::{Keyspace, Quarantine, State};
+use mks_logic::cluster::{CopiesRule, Keyspace, N_DEFAULT, Quarantine, State};
 use mks_logic::model::id::Key;
 use mks_logic::port::Role;
 use mks_registry::LocalStatus;
@@ -31,8 +31,8 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
             warnings.push(Code::PluginRounds.warn(text, "mks plugin build"));
         }
     }
-    let lacks_order = |keyspace: &&Keyspace| keyspace.lacks_order(handle.plugins.resolvers());
-    warnings.extend(state.keyspaces.values().filter(lacks_order).map(order_warning));
+    let unordered = state.keyspaces.values().filter(|keyspace| keyspace.lacks_order(handle.plugins.resolvers()));
+    warnings.extend(unordered.map(|keyspace| order_warning(state, keyspace)));
     if view.sync.drifting > 0 {
         let text = format!(
             "PLUGIN_DRIFT: {} partitions could not be compared with another owner, because that owner runs a different \
@@ -61,13 +61,30 @@ pub fn disputed(state: &State, key: &Key) -> Option<String> {
     ))
 }
 
-fn order_warning(keyspace: &Keyspace) -> Warning {
+fn order_warning(state: &State, keyspace: &Keyspace) -> Warning {
     let Keyspace { name, resolver, .. } = keyspace;
     let text = format!(
         "keyspace {name:?} refuses operations, because its data type {resolver} needs a linearizable keyspace. Copy its \
          values to one, move your programs there, and drop it"
     );
-    Code::NotLinearizable.warn(text, keyspace.commands_for_order())
+    Code::NotLinearizable.warn(text, commands_for_order(state, keyspace))
+}
+
+/// The commands that copy a keyspace to a linearizable one, with its TTL, its validator and an N that was chosen.
+///
+/// These settings follow the import, so that the TTL ends no lasting value, and the validator refuses no earlier one.
+#[must_use]
+pub fn commands_for_order(state: &State, keyspace: &Keyspace) -> String {
+    let Keyspace { name, n, ttl_ms, .. } = keyspace;
+    let id = state.keyspace(name).map(|(id, _)| id);
+    let is_chosen = *n > N_DEFAULT || id.is_some_and(|id| state.copies_rules.get(&id) == Some(&CopiesRule::Chosen));
+    let options = [
+        (*ttl_ms > 0).then(|| format!(" --ttl {ttl_ms}ms")),
+        id.and_then(|id| state.validator(id)).map(|validator| format!(" --validator {}", validator.full_name())),
+        is_chosen.then(|| format!(" --n {n}")),
+    ];
+    let (copy, options) = (keyspace.commands_for_order(), String::from_iter(options.into_iter().flatten()));
+    if options.is_empty() { copy } else { format!("{copy} && mks keyspace alter {name}-2{options}") }
 }
 
 fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
