@@ -1,6 +1,7 @@
 //! The rules of keyspace definitions: defaults, settings that exclude each other, and conversion from and to protobuf.
 
 mod deletes;
+mod quorums;
 pub(super) mod order;
 
 use super::ring;
@@ -9,7 +10,9 @@ use mks::service::convert::durability;
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::keyspace::definition_message;
-use mks_logic::cluster::{COPIES_RULES_LEVEL, Copies, CopiesRule, Feature, Keyspace, KeyspaceMode, Plugin, State};
+use mks_logic::cluster::{
+    COPIES_RULES_LEVEL, Copies, CopiesRule, Feature, Keyspace, KeyspaceMode, N_DEFAULT, Plugin, State,
+};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
@@ -141,8 +144,7 @@ pub(super) fn check_same(
     Err(Fault::new(Reason::Exists, message))
 }
 
-/// Applies `changes` to a keyspace. Omitted settings keep their values, except that omitted quorums become majorities
-/// if the number of owners that they count changes.
+/// Applies `changes` to a keyspace. Omitted settings keep their values, except that a majority stays a majority.
 pub(super) fn changed_keyspace(
     handle: &Handle,
     state: &State,
@@ -151,8 +153,8 @@ pub(super) fn changed_keyspace(
     changes: KeyspaceDefinition,
 ) -> Result<Keyspace, Fault> {
     let n = asked_n(state, &changes)?.unwrap_or(has.n);
-    let fills_regions = state.regions.exist() && !current.is_linearizable() && n.min(has.n) >= state.regions.copies;
-    let kept = if n == has.n || fills_regions { has } else { state.majority(n, current.is_linearizable()) };
+    let named = [owner_count("r", changes.r)?, owner_count("w", changes.w)?];
+    let (r, w) = changed_quorums(state, current, has, n, named)?;
     check_typed(&changes)?;
     let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
         (Some(name), _) => find_data_type(handle, name)?,
@@ -176,8 +178,8 @@ pub(super) fn changed_keyspace(
     let keyspace = Keyspace {
         name: changes.name,
         n,
-        r: owner_count("r", changes.r)?.unwrap_or(kept.r),
-        w: owner_count("w", changes.w)?.unwrap_or(kept.w),
+        r,
+        w,
         durability: durability(changes.durability)?.unwrap_or(current.durability),
         ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
         resolver,
@@ -187,6 +189,27 @@ pub(super) fn changed_keyspace(
         role,
     };
     check_lifetime(with_deletes(keyspace, Some(current), deletes)?)
+}
+
+/// The R and W of a keyspace that `has` these copies and gets `n`, with the quorums that the request has `named`.
+fn changed_quorums(
+    state: &State,
+    current: &Keyspace,
+    has: Copies,
+    n: u8,
+    named: [Option<u8>; 2],
+) -> Result<(u8, u8), Fault> {
+    let counts_by_region = state.regions.exist() && !current.is_linearizable();
+    let width = |n: u8| if counts_by_region { n.min(state.regions.copies) } else { n };
+    if width(n) == width(has.n) {
+        return Ok((named[0].unwrap_or(has.r), named[1].unwrap_or(has.w)));
+    }
+    // While the cluster is small, only the rule knows the chosen quorums.
+    let before = match state.keyspace(&current.name).and_then(|(id, _)| state.copies_rules.get(&id)) {
+        Some(&CopiesRule::Follows { r, w }) => Copies { n: N_DEFAULT, r, w },
+        _ => Copies { n: width(has.n), ..has },
+    };
+    quorums::resized(before, width(n), named)
 }
 
 /// What a keyspace uses a plugin for.

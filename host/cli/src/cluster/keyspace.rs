@@ -65,7 +65,7 @@ pub(crate) enum KeyspaceCommand {
         /// Name of the keyspace
         name: String,
         /// New number of owners of each key (N). Data moves while the cluster serves; `mks moves` shows how far it is.
-        /// R and W become majorities of N, unless you set them too. N then no longer follows the size of the cluster
+        /// R and W stay majorities, or keep the numbers that you chose. N then no longer follows the size of the cluster
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
         n: Option<u32>,
         #[command(flatten)]

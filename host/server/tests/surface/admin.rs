@@ -76,10 +76,13 @@ async fn an_altered_keyspace_keeps_omitted_settings() {
     let w = (altered.keyspace.unwrap().w, altered.next.unwrap().w);
     assert_eq!(w, (Some(2), 3), "W waits until all three owners have earlier writes");
     let fewer = KeyspaceDefinition { n: Some(2), ..named("default") };
+    let status = admin.alter_keyspace(alter(fewer.clone())).await.unwrap_err();
+    assert!(status.message().contains("chosen quorums r = 3 and w = 3"), "{status}");
+    let fewer = KeyspaceDefinition { r: Some(2), w: Some(2), ..fewer };
     let altered = admin.alter_keyspace(alter(fewer)).await.unwrap().into_inner();
     let (now, next) = (altered.keyspace.unwrap(), altered.next.unwrap());
     assert_eq!((now.n, now.r), (Some(3), Some(2)), "N and R wait for the change");
-    assert_eq!((next.n, next.r, next.w), (2, 2, 2), "R and W default to majorities");
+    assert_eq!((next.n, next.r, next.w), (2, 2, 2));
     let status = admin.alter_keyspace(alter(named("nowhere"))).await.unwrap_err();
     assert_eq!(reason(&status), (Code::FailedPrecondition, "UNKNOWN_KEYSPACE".into()));
 }
