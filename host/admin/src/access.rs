@@ -47,11 +47,16 @@ impl AccessService {
         Ok(Response::new(ChangeAccessResponse { summary, token: token.unwrap_or_default(), token_id }))
     }
 
+    /// Refuses a change while the cluster forms, or waits for its upgrade.
+    fn check_can_change(&self, state: &State) -> Result<(), Fault> {
+        self.handle.check_level(state, SERVING_LEVEL, "of 0.4.0 or later")
+    }
+
     /// Admits a change of the caller's own account. Returns the caller's user name and credential.
     fn start_own_change(&self, caller: &Caller) -> Result<(String, Credential), Fault> {
         let state = caller.state();
         let account = account_of(caller, &state)?;
-        self.handle.check_upgraded()?;
+        self.check_can_change(&state)?;
         caller.permit(&state).start_own_change()?;
         Ok(account)
     }
@@ -145,7 +150,7 @@ impl Access for AccessService {
         let caller = Caller::of(&request)?;
         let state = caller.state();
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
-        self.handle.check_level(&state, SERVING_LEVEL, "of 0.4.0 or later")?;
+        self.check_can_change(&state)?;
         let change =
             request.into_inner().change.ok_or_else(|| Fault::invalid("the request does not specify any change"))?;
         let (change, token) = self.prepare(change).await?;

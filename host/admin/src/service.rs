@@ -47,6 +47,7 @@ use rights::signer_and_message;
 use rights::visible_status;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 
 /// How often a progress stream sends an update. The event loop publishes its statistics at the same interval.
@@ -64,6 +65,13 @@ impl AdminService {
 
     fn state(&self) -> Arc<State> {
         self.handle.state.load_full()
+    }
+
+    /// The first committed cluster state that satisfies `is_reached`, unless the deadline passes before.
+    async fn await_state(&self, deadline: Instant, is_reached: impl Fn(&State) -> bool) -> Option<Arc<State>> {
+        let mut log = self.handle.epoch_log.watch();
+        let state = timeout_at(deadline, log.wait_for(|state| is_reached(state))).await.ok()?.ok()?;
+        Some(Arc::clone(&state))
     }
 
     /// Converts a result into a gRPC response. If the client's input caused an error, increments the metric of

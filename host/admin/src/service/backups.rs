@@ -30,13 +30,14 @@ use mks_proto::v1::backup_server::Backup;
 use mks_proto::v1::{self, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 /// The size of the pieces in which a plugin is sent.
 const PIECE_BYTES: usize = 256 << 10;
 /// How long a node waits to hear of a restore that was begun through another node.
 const RESTORE_WAIT: Duration = Duration::from_secs(5);
-/// The largest encoding of users that a restore takes: twice what a cluster can have.
+/// The largest encoding of users and their history that a restore takes. It exceeds what a cluster can have.
 const USERS_BYTES_MAX: usize = 768 << 10;
 
 impl AdminService {
@@ -147,9 +148,7 @@ impl AdminService {
             let (keyspace, _) = state.keyspace(name).ok_or_else(|| Refusal::KeyspaceUnknown(name.to_owned()))?;
             state.restore_of(keyspace, id).map(|_| keyspace)
         };
-        let mut states = self.handle.epoch_log.watch();
-        let heard = async { states.wait_for(|state| find(state).is_ok()).await.map(drop) };
-        drop(tokio::time::timeout(RESTORE_WAIT, heard).await);
+        self.await_state(Instant::now() + RESTORE_WAIT, |state| find(state).is_ok()).await;
         let state = self.committed_state();
         let keyspace = find(&state)?;
         Ok((state, keyspace))

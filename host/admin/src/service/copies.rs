@@ -17,7 +17,7 @@ use mks_proto::v1::{AlterKeyspaceRequest, ChangePlan, Deletes, KeyspaceDefinitio
 use mks_registry::Unreadable;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// How long this node retries altering a keyspace if concurrent changes of the cluster state make the proposal stale.
 const ALTER_WAIT: Duration = Duration::from_secs(5);
@@ -102,8 +102,7 @@ impl AdminService {
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))
                     if request.planned_in.is_none() && Instant::now() < deadline =>
                 {
-                    let mut log = self.handle.epoch_log.watch();
-                    drop(timeout_at(deadline, log.wait_for(|state| state.epoch >= now)).await);
+                    self.await_state(deadline, |state| state.epoch >= now).await;
                 }
                 done => {
                     done?;

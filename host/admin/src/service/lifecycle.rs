@@ -13,7 +13,7 @@ use mks_logic::model::id::Epoch;
 use mks_pacing::Backoff;
 use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 /// How long a call waits for all members to apply the removal of a keyspace, or its new validator.
@@ -161,9 +161,7 @@ impl AdminService {
 
     /// Waits until a dropped keyspace's name is free. Returns the members that have not applied the drop in time.
     async fn wait_for_name(&self, name: &str) -> Vec<u64> {
-        let mut states = self.handle.epoch_log.watch();
-        let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };
-        drop(timeout(ALL_WAIT, free).await);
+        self.await_state(Instant::now() + ALL_WAIT, |state| !state.held_names.contains_key(name)).await;
         self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
     }
 }

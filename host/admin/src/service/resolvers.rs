@@ -13,7 +13,6 @@ use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Keyspace, PEER_REPAIR_LEVEL, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_proto::v1::RepairProgress;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -70,13 +69,6 @@ impl AdminService {
             );
             Fault::new(Reason::Unrepaired, message)
         })
-    }
-
-    /// The first cluster state that satisfies `is_reached`, unless the deadline passes before.
-    async fn await_state(&self, deadline: Instant, is_reached: fn(&State) -> bool) -> Option<Arc<State>> {
-        let mut log = self.handle.epoch_log.watch();
-        let state = timeout_at(deadline, log.wait_for(|state| is_reached(state))).await.ok()?.ok()?;
-        Some(Arc::clone(&state))
     }
 
     async fn repair_on(&self, state: &State, node: NodeId) -> Result<(), String> {
