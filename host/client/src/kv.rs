@@ -1,11 +1,12 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
+mod overruled;
+
 use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
-use crate::overruled;
 use crate::resend::has_unfinished_item;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;

@@ -73,7 +73,6 @@ mod discover;
 mod keyspace_kind;
 mod resend;
 mod kv;
-mod overruled;
 mod counter;
 mod update;
 mod lock;

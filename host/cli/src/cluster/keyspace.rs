@@ -6,10 +6,10 @@ mod plugins;
 mod check;
 
 use self::drop::{DropArgs, drop_keyspace, find};
+use super::moves::outcome::{list_keyspaces, overtaken, wanted_copies};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use super::outages::{confirm_outages, outages_text};
-use super::outcome::{list_keyspaces, overtaken, wanted_copies};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, spinner, table};
@@ -65,7 +65,7 @@ pub(crate) enum KeyspaceCommand {
         /// Name of the keyspace
         name: String,
         /// New number of owners of each key (N). Data moves while the cluster serves; `mks moves` shows how far it is.
-        /// R and W stay majorities, or keep the numbers that you chose. N then no longer follows the size of the cluster
+        /// R and W stay majorities, or keep their chosen numbers. N then no longer follows the size of the cluster
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
         n: Option<u32>,
         #[command(flatten)]

@@ -3,7 +3,6 @@
 pub(crate) mod keygen;
 pub(crate) mod moves;
 mod outages;
-mod outcome;
 pub(crate) mod node;
 pub(crate) mod region;
 pub(crate) mod recover;

@@ -1,6 +1,7 @@
 //! `mks moves`: shows the progress of rebalancing. Also lets other commands wait until a rebalancing has completed.
 
-use super::outcome;
+pub(super) mod outcome;
+
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::units;

@@ -10,13 +10,13 @@ use mks_proto::v1::{
     WeighNode,
 };
 
-pub(super) async fn list_keyspaces(client: &Client) -> Result<Vec<KeyspaceResponse>, Failure> {
+pub(crate) async fn list_keyspaces(client: &Client) -> Result<Vec<KeyspaceResponse>, Failure> {
     let ask = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     Ok(client.admin(Retry::Read, ask).await?.keyspaces)
 }
 
 /// The N, R and W that a keyspace has once its moves have ended.
-pub(super) fn wanted_copies(KeyspaceResponse { keyspace, next, .. }: &KeyspaceResponse) -> (u32, u32, u32) {
+pub(crate) fn wanted_copies(KeyspaceResponse { keyspace, next, .. }: &KeyspaceResponse) -> (u32, u32, u32) {
     let present = keyspace.as_ref().map(|keyspace| (keyspace.n(), keyspace.r(), keyspace.w()));
     next.map(|next| (next.n, next.r, next.w)).or(present).unwrap_or_default()
 }
@@ -56,7 +56,7 @@ pub(super) fn unmet_wishes(wishes: &[Wish], members: &[MemberStatus]) -> Vec<Str
 }
 
 /// The failure of a command whose change has ended with these `differences`.
-pub(super) fn overtaken(differences: &[String]) -> Failure {
+pub(crate) fn overtaken(differences: &[String]) -> Failure {
     Failure::Local(anyhow!(
         "the change has not ended as planned, because another one followed it: {}. `mks epoch` lists the changes",
         differences.join("; ")
