@@ -1,7 +1,5 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
-mod overruled;
-
 use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, refusal};
@@ -12,6 +10,7 @@ use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
 use crate::transport::operation::{fill_options, keys_of, mismatch, names_region, read_options, write_options};
+use crate::transport::overruled;
 use crate::transport::routes::KeyspaceKind;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;

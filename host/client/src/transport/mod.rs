@@ -12,3 +12,4 @@ pub(crate) mod sent_ids;
 pub(crate) mod seeds;
 pub(crate) mod region;
 pub(crate) mod routes;
+pub(crate) mod overruled;

@@ -17,11 +17,11 @@ fn detail() -> ErrorDetail {
     }
 }
 
-pub(super) fn check_write(written: WriteResponse) -> Result<WriteResponse, Error> {
+pub(crate) fn check_write(written: WriteResponse) -> Result<WriteResponse, Error> {
     if written.overruled { Err(Error::Refused(Box::new(detail()))) } else { Ok(written) }
 }
 
-pub(super) fn fail_items(mut batch: BatchResponse) -> BatchResponse {
+pub(crate) fn fail_items(mut batch: BatchResponse) -> BatchResponse {
     for item in &mut batch.results {
         if matches!(&item.result, Some(ItemResult::Written(written)) if written.overruled) {
             item.result = Some(ItemResult::Error(detail()));
@@ -31,7 +31,7 @@ pub(super) fn fail_items(mut batch: BatchResponse) -> BatchResponse {
 }
 
 /// A page that has failed names itself as the next one. Its token is `this_page`.
-pub(super) fn check_page(page: DeleteRangeResponse, this_page: Bytes) -> Result<DeleteRangeResponse, Error> {
+pub(crate) fn check_page(page: DeleteRangeResponse, this_page: Bytes) -> Result<DeleteRangeResponse, Error> {
     if page.overruled == 0 {
         return Ok(page);
     }
