@@ -5,8 +5,10 @@ pub mod register;
 pub mod backups;
 
 use crate::excuse::Excuse;
+use crate::plan::START_MS;
 use mks_logic::model::id::{Key, RegionId};
 use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
 use register::{Call, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,9 +124,26 @@ pub struct History {
     pub touches: Vec<Touch>,
     /// The reads with a filter. Each has the values as clients wrote them, before the filter replaced any.
     pub filtered_reads: Vec<Event>,
+    pub writes_ahead: BTreeSet<WriteAhead>,
+}
+
+/// A write under erasing deletes whose timestamp is ahead of its coordinator's wall clock.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WriteAhead {
+    pub key: Key,
+    pub wall_ms: u64,
+    pub written: Hlc,
 }
 
 impl History {
+    /// Records a write that an owner stores, if it is a [`WriteAhead`].
+    pub(crate) fn note_if_ahead(&mut self, key: &Key, version: &Version) {
+        let wall_ms = version.lineage.expired_by.ms();
+        if (START_MS..version.written.ms()).contains(&wall_ms) {
+            self.writes_ahead.insert(WriteAhead { key: key.clone(), wall_ms, written: version.written });
+        }
+    }
+
     /// Records the start of a request in a linearizable keyspace, and returns its index in `registers`.
     pub fn begin_register(&mut self, event: RegisterEvent) -> usize {
         self.attempted.extend(event.call.writes.flatten().map(|value| (event.key, value)));

@@ -9,6 +9,7 @@ use crate::sim_state::Phase;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::event::{Effect, Input};
+use mks_logic::protocol::job::Job;
 use mks_logic::protocol::message::Message;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -131,7 +132,12 @@ impl World {
                 self.send(id, to, Frame::Message(Box::new(message)));
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
-            Effect::Disk(job) => self.submit_job(id, job),
+            Effect::Disk(job) => {
+                if let Job::Write(write) = &job {
+                    self.sim.history.note_if_ahead(&write.key, &write.version);
+                }
+                self.submit_job(id, job);
+            }
             Effect::Propose { .. } if self.sim.log.is_of_old_log(self.sim.machine(id).applied) => {}
             Effect::Propose { entry } => self.propose_lossy(entry),
             Effect::Reply { ticket, mut reply } => {

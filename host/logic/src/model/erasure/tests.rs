@@ -61,6 +61,15 @@ fn timestamps_that_are_ahead_of_the_clocks_shorten_no_lifetime() {
     assert_eq!(values(&stored([expiring(1, "9", 5), write(2, Some("3"))].map(ahead))), [b"9"]);
 }
 
+/// Two histories give the same writes. In one, "3" comes first, from a clock that is 1,000 ms ahead, and "9" must live.
+/// In the other, "9" gets its timestamp from such a clock, and "3" is written after the expiry without having seen it.
+#[test]
+fn a_write_from_a_clock_that_was_ahead_expires_no_value_with_a_higher_timestamp() {
+    let value = Version { written: Hlc::from_ms(1_002), ..expiring(2, "9", 5) };
+    assert_eq!(values(&stored([write(1_001, Some("3")), value.clone()])), [b"9"]);
+    assert_eq!(values(&stored([value, write(1_001, Some("3"))])), [b"9"]);
+}
+
 #[test]
 fn an_old_delete_that_has_lost_erases_nothing() {
     let old_delete = Version { lineage: Lineage::NONE, ..write(2, None) };

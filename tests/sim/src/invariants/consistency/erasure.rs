@@ -4,7 +4,8 @@
 //! - A put competes only with values that no earlier delete or expiry has removed.
 //! - A put that is concurrent with a delete may stay or go. `convergence` checks that the owners end equal.
 //! - A value that has expired shows only as a part of a merged value, which a put has renewed in time. After several
-//!   clocks were far ahead, a later put may get the lower timestamp, and then counts as in time.
+//!   clocks were far ahead, a write from before the expiry may have a timestamp from after it. A later put with a lower
+//!   timestamp then counts as in time.
 //! - A delete that the resolver has overruled does not begin to erase when the keyspace switches. One that has won
 //!   takes no later put along.
 //!
@@ -12,7 +13,7 @@
 
 use crate::excuse::Excuse;
 use crate::fault::Fault;
-use crate::history::{Action, Event, TimeUs};
+use crate::history::{Action, Event, TimeUs, WriteAhead};
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::mocks::log::KEYSPACE;
 use crate::mocks::rules::rank;
@@ -94,15 +95,24 @@ struct Writes<'a> {
 
 /// Returns the first read that the writes in `events` don't explain, with the reason.
 pub(crate) fn wrong_read(sim: &SimState, rule: Rule, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
-    first_wrong_read(rule, events, expiries, &|| sim.excuses(Excuse::TwoClocksAhead, sim.many_ahead))
+    let may_be_reordered = |key: usize, expiry: Expiry| {
+        let mut writes = sim.history.writes_ahead.iter().filter(|write| write.key == sim.keys[key]);
+        let spans_expiry = |write: &WriteAhead| {
+            sim.expiry(write.wall_ms).earliest <= expiry.latest && expiry.latest < sim.expiry(write.written.ms()).latest
+        };
+        sim.excuses(Excuse::TwoClocksAhead, sim.many_ahead && writes.any(spans_expiry))
+    };
+    first_wrong_read(rule, events, expiries, &may_be_reordered)
 }
 
-/// `may_be_reordered` tells whether a put may have got a lower timestamp than a value that had expired before it.
+/// Whether a put of a key that began after an expiry may have a lower timestamp than a write from before it.
+type MayBeReordered<'a> = &'a dyn Fn(usize, Expiry) -> bool;
+
 fn first_wrong_read(
     rule: Rule,
     events: &[Event],
     expiries: &Expiries,
-    may_be_reordered: &dyn Fn() -> bool,
+    may_be_reordered: MayBeReordered<'_>,
 ) -> Option<(Event, String)> {
     let mut by_key: BTreeMap<usize, Writes<'_>> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
@@ -135,7 +145,7 @@ impl Writes<'_> {
         value: u64,
         shown: &[u64],
         (began, ended): (TimeUs, TimeUs),
-        may_be_reordered: &dyn Fn() -> bool,
+        may_be_reordered: MayBeReordered<'_>,
     ) -> Option<String> {
         let Some(put) = self.puts.get(&value).filter(|put| put.event.began < ended) else {
             return Some(format!("{value} is not written yet"));
@@ -149,7 +159,8 @@ impl Writes<'_> {
             return Some(format!("{value} came back"));
         }
         let has_expired = parts.iter().fold(put.expiry.latest, renewed) < began;
-        let is_excused = || parts.iter().any(|part| part.expiry.latest >= began) && may_be_reordered();
+        let is_excused =
+            || parts.iter().any(|part| part.expiry.latest >= began) && may_be_reordered(put.event.key, put.expiry);
         (has_expired && !is_excused()).then(|| format!("{value} has expired"))
     }
 
@@ -186,7 +197,7 @@ mod tests {
 
     fn is_sound(rule: Rule, writes: &[Event], expiries: &Expiries, shown: &[u64], began: TimeUs) -> bool {
         let read = event(Action::Read(shown.iter().copied().map(Some).collect()), began, began + 1);
-        first_wrong_read(rule, &[writes, &[read]].concat(), expiries, &|| false).is_none()
+        first_wrong_read(rule, &[writes, &[read]].concat(), expiries, &|_, _| false).is_none()
     }
 
     fn low_and_high() -> (u64, u64) {
