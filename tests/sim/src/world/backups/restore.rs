@@ -76,6 +76,9 @@ struct Restore {
     start_ms: u64,
     /// How far all clocks are ahead of `start_ms` while the earlier data is written.
     lead_ms: u64,
+    /// Whether a retry has waited for a removed member, which can never say whether it has applied the first attempt.
+    /// The undo then fails, and the operator runs a new one.
+    awaits_removed_member: bool,
 }
 
 impl World {
@@ -111,8 +114,9 @@ impl World {
         }
         // Only the cluster that made a backup is sure to have higher revisions without a closed keyspace.
         let revision = backups::revision_before(&self.sim, &backup).filter(|_| !is_undo);
+        let target = TargetCluster::new(plan, rng, self);
         let mut restore =
-            Restore { target: TargetCluster::new(plan, rng, self), items, mode, is_undo, revision, start_ms, lead_ms };
+            Restore { target, items, mode, is_undo, revision, start_ms, lead_ms, awaits_removed_member: false };
         let verdict = restore.run(&backup, has_earlier);
         let mut second = restore.target.world;
         verdict.unwrap_or_else(|text| second.violate(backups::NAME, text));
@@ -252,6 +256,9 @@ impl Restore {
             };
             self.target.world.report.count_backup(name, 1);
             let Err(why) = attempt else { return Ok(()) };
+            if std::mem::take(&mut self.awaits_removed_member) {
+                first_id = None;
+            }
             self.target.pause(|| format!("the restore of {:?} ends with {why}", self.items[at].key))?;
         }
     }
@@ -317,6 +324,10 @@ impl Restore {
             let is_interrupted = target.rng.chance(interrupt_percent);
             let wait_us = if is_interrupted { target.rng.below(30 * MS) } else { 2 * DEADLINE_MS * MS };
             let reply = target.call_within(wait_us, node, request.clone());
+            if let Some(Err(OpError::EarlierAttempt { silent })) = &reply {
+                let members = &target.world.sim.log.state.members;
+                self.awaits_removed_member |= silent.iter().any(|node| !members.contains_key(node));
+            }
             match reply {
                 Some(Ok(answer)) if !is_interrupted => return Ok(Some(answer)),
                 Some(Err(OpError::ConditionFailed { .. })) if !is_interrupted => return Ok(None),
