@@ -321,7 +321,6 @@ fn format_list<T: fmt::Display>(items: &BTreeSet<T>) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Describes an access control change for `mks epoch` and the audit log, without password or token hashes.
 impl AccessHistory {
     /// Records a change that has led to `access`. `own_author` is its author, if it concerns the author's own account.
     ///
@@ -350,12 +349,15 @@ impl AccessHistory {
 
 impl AccessChange {
     /// Whether an event of the history has the text of a change that names users, roles, tokens or certificates.
+    ///
+    /// A stored event has nothing but its text, which is the same in all releases.
     #[must_use]
     pub fn is_detailed_in(text: &str) -> bool {
         ["user ", "role ", "token ", "the certificates "].iter().any(|start| text.starts_with(start))
     }
 }
 
+/// Describes an access control change for `mks epoch` and the audit log, without password or token hashes.
 impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! What access control remembers of earlier changes, so that no credential outlives the one that an operator has ended.
+//! What access control remembers of earlier changes: which credential has created a token, and the removed users.
 
 use super::{Access, Credential};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// How many names of removed users are kept.
 pub(super) const REMOVED_USERS_MAX: usize = 1_024;
 
-/// It is no part of [`Access`], whose format earlier releases read.
+/// The authors of tokens and the names of removed users. [`Access`] lacks them, because 0.4.0 must read its format.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct AccessHistory {
     /// For each API token that its own user has created, the credential that did so.

@@ -198,7 +198,7 @@ impl State {
                 "a region can't be named {name:?}, because requests use that word to mean all regions"
             )));
         }
-        let is_up = |node: &NodeId| self.members[node].state == MemberState::Up;
+        let is_up = |node: &NodeId| self.is_up(*node);
         let takes_all = nodes.is_empty() && !self.regions.exist();
         let nodes = if takes_all { self.members.keys().copied().filter(is_up).collect() } else { nodes.clone() };
         let mut regions = Regions { copies: self.region_copies(copies, nodes.len())?, ..self.regions.clone() };
@@ -305,7 +305,7 @@ impl State {
             if !self.has_pending_requests() && self.ring_width() != self.next_width() {
                 self.requested_changes += 1;
             }
-            let is_idle = |node: &NodeId| self.members[node].state == MemberState::Up && !self.owns_anything(*node);
+            let is_idle = |node: &NodeId| self.is_up(*node) && !self.owns_anything(*node);
             for node in Vec::from_iter(self.regions.members_of(id).filter(is_idle)) {
                 self.members.entry(node).and_modify(|member| member.state = MemberState::Leaving);
                 self.advance_epoch();
