@@ -237,7 +237,7 @@ impl State {
             return None;
         }
         let balanced = self.solve().ok()?;
-        let ring = if self.widens_first() { base.widened(self.widest(), &balanced) } else { balanced };
+        let ring = if self.widens_first() { base.widened(self.kept_places(), &balanced) } else { balanced };
         Some(Entry::Begin { requested_changes: self.requested_changes, ring })
     }
 
@@ -277,7 +277,7 @@ impl State {
             )));
         }
         if self.widens_first() {
-            if !ring.widens(base, self.widest(), |node| self.is_up(node)) {
+            if !ring.widens(base, self.kept_places(), |node| self.is_up(node)) {
                 return Err(Refusal::Invalid("until N has risen, a new ring must keep the present owners".into()));
             }
             // The requests stay pending, so that a balanced ring follows.

@@ -86,16 +86,26 @@ impl State {
         (wanted.n > possible && !self.regions.exist()).then_some(lowered)
     }
 
-    /// The requested N of the keyspaces that rise from fewer than three copies. Empty if a member with data must first
-    /// hand it over.
+    /// The requested N of the keyspaces that rise from fewer than three copies. A keyspace is left out if one of its
+    /// owners must first hand over its data.
     fn urgent_rises(&self) -> impl Iterator<Item = u8> + '_ {
         let is_urgent = |(id, wanted): &(&KeyspaceId, &Copies)| {
-            self.keyspaces.get(id).is_some_and(|keyspace| keyspace.n < wanted.n.min(N_DEFAULT))
-                && self.level >= COPIES_RULES_LEVEL
-                && !self.regions.exist()
-                && self.members.keys().all(|node| self.is_up(*node) || !self.has_data(*node))
+            let rises = |keyspace: &Keyspace| keyspace.n < wanted.n.min(N_DEFAULT) && self.are_up_in(keyspace.n);
+            self.level >= COPIES_RULES_LEVEL && !self.regions.exist() && self.keyspaces.get(id).is_some_and(rises)
         };
         self.wanted.iter().filter(is_urgent).map(|(_, wanted)| wanted.n)
+    }
+
+    /// Whether the first `places` owners of each partition are up.
+    fn are_up_in(&self, places: u8) -> bool {
+        let Some(ring) = &self.ring else { return true };
+        self.members.keys().all(|node| self.is_up(*node) || ring.owned_by(*node, places) == 0)
+    }
+
+    /// How many places keep their owners in a ring that prepares a rise of N: all that are in use, up to the first in
+    /// which an owner is not up.
+    pub(super) fn kept_places(&self) -> u8 {
+        (1..=self.widest()).rfind(|places| self.are_up_in(*places)).unwrap_or(0)
     }
 
     pub(super) fn is_up(&self, node: NodeId) -> bool {
@@ -136,9 +146,11 @@ impl State {
         })
     }
 
-    /// The keyspaces whose wanted N differs in the state `then`, each with its N here and there.
+    /// The keyspaces that get another N on the way to the state `then`, each with its N here and there. A requested
+    /// fall counts as done here, and a requested rise only once it has begun.
     pub fn changes_of_n<'a>(&'a self, then: &'a Self) -> impl Iterator<Item = (KeyspaceId, u8, u8)> + 'a {
-        let both = |id: &KeyspaceId| Some((*id, self.copies_wanted(*id)?.n, then.copies_wanted(*id)?.n));
+        let here = |id: KeyspaceId| Some(self.copies_wanted(id)?.n.min(self.copies(id)?.1.n));
+        let both = move |id: &KeyspaceId| Some((*id, here(*id)?, then.copies_wanted(*id)?.n));
         self.keyspaces.keys().filter_map(both).filter(|(_, before, after)| before != after)
     }
 }

@@ -63,7 +63,10 @@ fn n_skips_two_and_rises_to_three() {
 fn no_owner_gives_up_a_copy_before_n_has_risen() {
     let replace =
         Entry::Change { request: ChangeRequest::Replace { gone: NodeId(3), by: NodeId(4), dead: true }, seen: None };
-    for (last, during_the_first_change) in [(3, None), (4, None), (3, Some(replace)), (4, Some(leave(4, false)))] {
+    let cases = [(3, None), (4, None), (3, Some(replace)), (4, Some(leave(4, false))), (4, Some(leave(4, true)))];
+    for ((last, during_the_first_change), creates) in
+        cases.into_iter().flat_map(|case| [(case.clone(), false), (case, true)])
+    {
         let mut state = cluster(1, LEVEL);
         apply(&mut state, &Vec::from_iter((2..=last).map(accept)));
         let balanced = Entry::Begin { requested_changes: state.requested_changes, ring: state.solve().unwrap() };
@@ -73,6 +76,10 @@ fn no_owner_gives_up_a_copy_before_n_has_risen() {
             apply(&mut state, &[begin, request]);
             assert!(state.awaited_new_owners().any(|node| node == NodeId(2)));
             complete(&mut state);
+            if creates {
+                // The member that must go has copies of this keyspace, and of no other.
+                apply(&mut state, &[create_with(CopiesRule::DEFAULT, 3)]);
+            }
         }
         while has(&state, DEFAULT).0 == 1 {
             let begin = state.due().unwrap();
@@ -86,6 +93,18 @@ fn no_owner_gives_up_a_copy_before_n_has_risen() {
         assert_eq!(ring.verify(state.partition_bits, &state.candidates()), Ok(()));
         assert!(ring.owned_by(NodeId(1), 1) <= ring.partitions().div_ceil(3));
     }
+}
+
+#[test]
+fn a_plan_has_a_rise_that_is_requested_and_no_fall_from_an_n_that_was_never_reached() {
+    let mut state = cluster(1, LEVEL);
+    apply(&mut state, &[accept(2), accept(3)]);
+    let begin = state.due().unwrap();
+    apply(&mut state, &[begin]);
+    let plan = state.plan(&[ChangeRequest::Replace { gone: NodeId(3), by: NodeId(4), dead: true }]).unwrap();
+    assert_eq!((plan.copies, &plan.changes_of_n[..]), (3, &[(DEFAULT, 1, 3)][..]));
+    let plan = state.plan(&[ChangeRequest::Leave { node: NodeId(3), dead: true }]).unwrap();
+    assert_eq!((plan.copies, &plan.changes_of_n[..]), (1, &[][..]));
 }
 
 #[test]

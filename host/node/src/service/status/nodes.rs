@@ -3,7 +3,7 @@
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::{MemberState, Region, State};
+use mks_logic::cluster::{Copies, Keyspace, MemberState, Region, State};
 use mks_logic::model::id::NodeId;
 
 /// The command that shows whether NTP synchronizes the clock.
@@ -77,11 +77,18 @@ pub fn advice_if_lost(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> b
         Some(region) if is_silent(region) && state.regions.check_removable(region).is_ok() => {
             format!("its whole region is lost for good: mks region remove {} --force", region.name)
         }
-        _ if state.check_may_leave(node, true).is_ok() => {
+        _ if state.check_may_leave(node, true).is_ok() && !is_needed_for_rise(state, node) => {
             format!("it is lost for good: mks node leave {} --dead", node.0)
         }
         _ => format!("it is lost for good, start a new node, then: mks node replace {} --by NEW_NODE", node.0),
     }
+}
+
+/// Whether a requested N could not be reached without this member, so that its leave would cancel the rise.
+fn is_needed_for_rise(state: &State, node: NodeId) -> bool {
+    let needs_all =
+        |(keyspace, wanted): (&Keyspace, Copies)| keyspace.n < wanted.n && wanted.n >= state.copies_possible();
+    is_replaceable(state, node) && state.pending_copies().any(needs_all)
 }
 
 fn clock_offset(peer: &PeerView, limit_ms: u64) -> Option<Warning> {
