@@ -249,6 +249,7 @@ impl Node {
             me: options.me,
             boot_id: options.boot_id,
             incarnation: Incarnation(0),
+            has_served_alone: false,
             started_us: None,
             limits: options.limits,
             gossip: options.gossip,
@@ -432,6 +433,7 @@ impl Node {
             self.view.incarnation = incarnation;
             self.view.membership = Some(Membership::new(self.view.me, incarnation, self.view.seed, &self.view.gossip));
         }
+        self.view.has_served_alone |= granted.is_some() && self.view.is_alone() && self.view.state.is_up(self.view.me);
         if let Some(membership) = &mut self.view.membership {
             let mut datagrams = Vec::new();
             membership.roster(step.now.mono_us, &self.view.state.members, &mut datagrams);

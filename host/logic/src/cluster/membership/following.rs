@@ -108,7 +108,7 @@ impl State {
         (1..=self.widest()).rfind(|places| self.are_up_in(*places)).unwrap_or(0)
     }
 
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.members.get(&node).is_some_and(|member| member.state == MemberState::Up)
     }
 

@@ -8,7 +8,6 @@
 
 use super::serial::Serial;
 use super::view::{NodeView, Peer};
-use crate::cluster::{Member, MemberState};
 use crate::model::id::NodeId;
 use crate::model::time::{AHEAD_MAX_MS, Clock, Clocks, Hlc, MonoUs, Now};
 use crate::protocol::error::OpError;
@@ -177,9 +176,14 @@ impl NodeView {
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (serial.take() % PER_MS)))
     }
 
-    /// Whether this node can check its clock for skew: it has received a peer's clock, or no other member is up.
+    /// Whether this node can check its clock for skew: it has received a peer's clock, or it needs none. A node that has
+    /// served alone serves on while the first other members connect.
     pub(crate) fn can_check_clock(&self) -> bool {
-        let others = |(node, member): (&NodeId, &Member)| *node != self.me && member.state == MemberState::Up;
-        !self.state.members.iter().any(others) || self.peers.values().any(|peer| peer.clock_base_ms.is_some())
+        self.peers.values().any(|peer| peer.clock_base_ms.is_some()) || self.has_served_alone || self.is_alone()
+    }
+
+    /// Whether no other member is up.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.state.members.keys().all(|node| *node == self.me || !self.state.is_up(*node))
     }
 }

@@ -57,6 +57,8 @@ pub(crate) struct NodeView {
     /// This process's incarnation: a number that the cluster assigns each time the node starts. Zero until it is
     /// assigned.
     pub(crate) incarnation: Incarnation,
+    /// Whether this process has been admitted while no other member was up. Its clock is then the cluster's own.
+    pub(crate) has_served_alone: bool,
     /// When this process got its first cluster state.
     pub(crate) started_us: Option<MonoUs>,
     /// When the current or latest step began.

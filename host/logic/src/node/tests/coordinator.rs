@@ -295,6 +295,8 @@ fn a_node_that_knows_no_peers_clock_coordinates_no_writes() {
     let mut solo = Solo::new(1, Limits::default());
     solo.set_state(&alone);
     assert!(solo.node.can_check_clock());
+    solo.set_state(&state);
+    assert!(solo.node.can_check_clock(), "it serves on while the first other members connect");
 }
 
 #[test]
