@@ -54,7 +54,7 @@ async fn a_cluster_of_a_release_is_upgraded_and_its_stock_moves_to_a_linearizabl
     assert_eq!(refusal(&install(&cluster, 1, &file)).0, "NOT_UPGRADED");
     upgrade(&mut cluster, 2).await;
     for command in ["apply lamp take -k shop", "apply k add blue -k notes"] {
-        fails(&cluster, &format!("mks {command}"), "--states");
+        fails(&cluster, &format!("mks {command}"), "`mks doctor`");
     }
     assert_eq!(succeeds(&cluster, "mks view lamp -k shop; mks view k -k notes"), "3red");
     succeeds(&cluster, &format!("mks keyspace alter shop --w 2; {RESTORE} --keyspace shop --missing"));

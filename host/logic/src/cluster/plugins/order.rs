@@ -34,20 +34,8 @@ impl Keyspace {
         }
         Err(format!(
             "keyspace {:?} is not linearizable, so concurrent operations could break the rule of its data type {}. \
-             Nothing was written; copy its values to a linearizable keyspace, and use that: `{}`",
-            self.name,
-            self.resolver,
-            self.commands_for_order()
+             Nothing was written; move its values to a linearizable keyspace with the commands that `mks doctor` shows",
+            self.name, self.resolver
         ))
-    }
-
-    /// The commands that copy the values of a data type into a new linearizable keyspace.
-    #[must_use]
-    pub fn commands_for_order(&self) -> String {
-        let Self { name, resolver, .. } = self;
-        format!(
-            "mks export {name}.jsonl --states -k {name} && mks keyspace create {name}-2 --datatype {resolver} \
-             --linearizable && mks import {name}.jsonl -k {name}-2"
-        )
     }
 }

@@ -60,7 +60,7 @@ fn a_data_type_that_lacks_its_order_keeps_its_values_but_takes_no_operations() {
     cluster.publish_state();
 
     for request in [apply(), Request::new(Operation::Put { key: tally(), value: "x".into() })] {
-        assert_refused(&cluster.run(2, request), "mks export tally.jsonl --states -k tally");
+        assert_refused(&cluster.run(2, request), "`mks doctor`");
     }
     assert!(before.is_some() && value(&mut cluster) == before);
     cluster.run(3, Request::new(Operation::Delete { key: tally() })).unwrap();

@@ -75,7 +75,7 @@ fn order_warning(state: &State, keyspace: &Keyspace) -> Warning {
 /// These settings follow the import, so that the TTL ends no lasting value, and the validator refuses no earlier one.
 #[must_use]
 pub fn commands_for_order(state: &State, keyspace: &Keyspace) -> String {
-    let Keyspace { name, n, ttl_ms, .. } = keyspace;
+    let Keyspace { name, resolver, n, ttl_ms, .. } = keyspace;
     let id = state.keyspace(name).map(|(id, _)| id);
     let is_chosen = *n > N_DEFAULT || id.is_some_and(|id| state.copies_rules.get(&id) == Some(&CopiesRule::Chosen));
     let options = [
@@ -83,7 +83,11 @@ pub fn commands_for_order(state: &State, keyspace: &Keyspace) -> String {
         id.and_then(|id| state.validator(id)).map(|validator| format!(" --validator {}", validator.full_name())),
         is_chosen.then(|| format!(" --n {n}")),
     ];
-    let (copy, options) = (keyspace.commands_for_order(), String::from_iter(options.into_iter().flatten()));
+    let copy = format!(
+        "mks export {name}.jsonl --states -k {name} && mks keyspace create {name}-2 --datatype {resolver} \
+         --linearizable && mks import {name}.jsonl -k {name}-2"
+    );
+    let options = String::from_iter(options.into_iter().flatten());
     if options.is_empty() { copy } else { format!("{copy} && mks keyspace alter {name}-2{options}") }
 }
 
