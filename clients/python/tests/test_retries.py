@@ -235,3 +235,16 @@ def test_a_get_of_many_keys_fails_with_a_key_that_no_retry_can_read(scripted):
     client, _ = scripted("plain", [found("TIMEOUT", "QUARANTINED", b"C")])
     with pytest.raises(errors.Quarantined):
         client.get_many(["a", "b", "c"])
+
+
+def test_a_delete_that_a_node_of_the_last_release_marks_as_overruled_fails(scripted):
+    marked = kv.WriteResponse(overruled=True)
+    batch = kv.BatchResponse(results=[kv.BatchResult(written=marked)])
+    client, _ = scripted("plain", [marked, batch, kv.DeleteRangeResponse(count=1, overruled=1)])
+    with pytest.raises(errors.DeleteOverruled):
+        client.delete("k")
+    with pytest.raises(errors.BatchIncomplete) as incomplete:
+        client.delete_many(["k"])
+    assert isinstance(incomplete.value.results[0], errors.DeleteOverruled)
+    with pytest.raises(errors.DeleteOverruled):
+        client.delete_range("k", prefix="a")

@@ -143,7 +143,7 @@ export interface Written {
   readonly revision: bigint;
   /** In a causal keyspace: the context for the next write of the key. */
   readonly context: Buffer;
-  /** For a delete: true if the keyspace's resolver has overruled it, so that the key keeps its value. */
+  /** Never set: an overruled delete throws `DeleteOverruled`. */
   readonly overruled?: boolean;
 }
 
@@ -166,8 +166,8 @@ export function entryOf(key: kv.Key | kv.Item, found: Partial<kv.GetResponse> = 
   return new AnyEntry(key.partitionKey, key.sortKey, versions.map(versionOf), found.context ?? EMPTY) as Entry;
 }
 
-export function writtenOf({ written, acks, hints, revision, context, overruled }: kv.WriteResponse): Written {
-  return withJson({ written, acks, hints, revision, context, ...(overruled ? { overruled } : {}) });
+export function writtenOf({ written, acks, hints, revision, context }: kv.WriteResponse): Written {
+  return withJson({ written, acks, hints, revision, context });
 }
 
 /** Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs. */

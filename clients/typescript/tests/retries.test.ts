@@ -164,3 +164,15 @@ test("reads leave the stream after a large answer", async () => {
   const usesStream = async () => (await client.get("k")).exists;
   await eventually("a call follows a read on the stream", async () => (await usesStream()) && !(await usesStream()));
 });
+
+test("a delete that a node of the last release marks as overruled fails", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  node.answer("Kv/Delete", encoded(kv.WriteResponse, { overruled: true }));
+  node.answer("Kv/Batch", encoded(kv.BatchResponse, { results: [{ written: { overruled: true } }] }));
+  node.answer("Kv/DeleteRange", encoded(kv.DeleteRangeResponse, { count: 1n, overruled: 1n }));
+  await assert.rejects(client.delete("k"), errors.DeleteOverruled);
+  const incomplete = await client.deleteMany(["k"]).catch((error) => error);
+  assert.ok(incomplete.results[0] instanceof errors.DeleteOverruled);
+  await assert.rejects(client.deleteRange("k", { prefix: "a" }), errors.DeleteOverruled);
+});

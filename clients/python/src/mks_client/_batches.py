@@ -12,7 +12,7 @@ from ._arguments import Data, Key, expires_ms, to_bytes, to_condition
 from ._calls import Call, Repeat, Scope, take_places
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes, record_of, written_of
-from ._transport.failures import error_of
+from ._transport.failures import error_of, overruled
 from ._transport.nodes import Backoff
 from ._transport.runtime import KV, now
 
@@ -137,6 +137,8 @@ async def _send(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -
 
 
 def _result(key: kv.Key, result: kv.BatchResult) -> Written | errors.Error:
+    if result.written.overruled:
+        return overruled()
     return written_of(result.written) if result.HasField("written") else error_of(result.error, key, is_write=True)
 
 
@@ -237,6 +239,8 @@ async def delete_range(scope: Scope, request: kv.DeleteRangeRequest) -> int:
             count += page.count - page.overruled
             if page.HasField("error"):
                 raise error_of(page.error, None, is_write=True)
+            if page.overruled:
+                raise overruled()
         except errors.Error as error:
             error.may_have_happened |= count > 0
             raise

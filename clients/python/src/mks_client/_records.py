@@ -96,7 +96,7 @@ class Written:
     reply: bytes | None = None
     """What a data type answered to an operation. A retry may get no reply."""
     overruled: bool = False
-    """For a delete: the keyspace's resolver has overruled it, so the key keeps its value."""
+    """Always false: an overruled delete raises `DeleteOverruled`."""
 
 
 Context: TypeAlias = Record | Written | bytes
@@ -123,9 +123,7 @@ def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:
 
 
 def written_of(response: kv.WriteResponse) -> Written:
-    return Written(
-        response.written, response.acks, response.hints, response.revision, response.context, None, response.overruled
-    )
+    return Written(response.written, response.acks, response.hints, response.revision, response.context)
 
 
 def printable(text: str) -> str:

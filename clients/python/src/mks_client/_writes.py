@@ -7,6 +7,7 @@ from ._arguments import to_condition
 from ._calls import Repeat, Scope, get, write_key
 from ._proto import kv
 from ._records import Record, Written, written_of
+from ._transport.failures import overruled
 from ._transport.runtime import KV
 
 
@@ -48,7 +49,10 @@ async def touch(scope: Scope, key: kv.Key, options: kv.WriteOptions) -> bool:
 async def delete(scope: Scope, key: kv.Key, options: kv.WriteOptions, condition: kv.Condition | None) -> Written:
     request = kv.DeleteRequest(key=key, options=options)
     if condition is None:
-        return written_of(await _write(scope, "Delete", request, request, Repeat.IF_LINEARIZABLE_OR_DATA_TYPE))
+        response = await _write(scope, "Delete", request, request, Repeat.IF_LINEARIZABLE_OR_DATA_TYPE)
+        if response.overruled:
+            raise overruled()
+        return written_of(response)
     conditional = kv.DeleteIfRequest(delete=request, condition=condition)
     return written_of(await _write(scope, "DeleteIf", conditional, conditional.delete, Repeat.ONCE))
 

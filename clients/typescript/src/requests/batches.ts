@@ -38,7 +38,7 @@ import {
   toContext,
   toExpiry,
 } from "../options.js";
-import { errorOf } from "../transport/failures.js";
+import { errorOf, overruled } from "../transport/failures.js";
 import { Kv } from "../transport/methods.js";
 import { Backoff, now } from "../waiting.js";
 import { Call, send } from "./call.js";
@@ -180,7 +180,8 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
     let unknown: MksError | undefined;
     for (const [at, write] of open) {
       const { written, error }: kv.BatchResult = response.results[at] ?? {};
-      const result = written ? writtenOf(written) : errorOf(error, { isWrite: true, key: write.item.key });
+      const answer = written ? writtenOf(written) : errorOf(error, { isWrite: true, key: write.item.key });
+      const result = written?.overruled ? overruled() : answer;
       write.result = result;
       if (isStopped(result)) stopped.set(write, (stopped.get(write) ?? 0) + 1);
       if (!(result instanceof MksError) || (options.retried && result instanceof ConditionFailed)) open.delete(at);
@@ -228,6 +229,7 @@ export async function deleteRange(scope: Scope, key: kv.Key, given: DeleteRangeO
       const page = await send(scope, { method: Kv.deleteRange, request, repeat: "never", key, options, stages: 2 });
       count += Number(page.count - page.overruled);
       if (page.error) throw errorOf(page.error, { isWrite: true });
+      if (page.overruled > 0) throw overruled();
       request.next = page.next;
     } while (request.next.length > 0);
     return count;

@@ -17,6 +17,7 @@ import {
   WRITE,
   type WriteOptions,
 } from "../options.js";
+import { overruled } from "../transport/failures.js";
 import { Kv } from "../transport/methods.js";
 import { send } from "./call.js";
 import { readOptions, type Scope, writeOptions } from "./scope.js";
@@ -64,12 +65,14 @@ export function put(
   return send(scope, { method, request: { put, condition }, repeat, key, options });
 }
 
-export function remove(scope: Scope, key: kv.Key, given: DeleteOptions): Promise<kv.WriteResponse> {
+export async function remove(scope: Scope, key: kv.Key, given: DeleteOptions): Promise<kv.WriteResponse> {
   const plain = { key, options: writeOptions(scope, given) };
   const condition = toCondition(given);
-  return condition
+  const written = await (condition
     ? send(scope, { method: Kv.deleteIf, request: { delete: plain, condition }, repeat: "deduplicated", ...plain })
-    : send(scope, { method: Kv.delete, request: plain, repeat: "plain delete", ...plain });
+    : send(scope, { method: Kv.delete, request: plain, repeat: "plain delete", ...plain }));
+  if (written.overruled) throw overruled();
+  return written;
 }
 
 export async function touch(scope: Scope, key: kv.Key, given: TouchOptions): Promise<boolean> {

@@ -119,3 +119,9 @@ function* fields(message: Buffer, wanted: number): Generator<Buffer> {
     else reader.skip(wireType, field);
   }
 }
+
+/** The error for a delete that a node of 0.4.0 has answered with OK and the mark `overruled`. */
+export function overruled(): errors.MksError {
+  const message = "the keyspace's resolver has overruled the delete, so the value stays";
+  return errorOf(kv.ErrorDetail.create({ reason: "DELETE_OVERRULED", message }), { isWrite: true });
+}

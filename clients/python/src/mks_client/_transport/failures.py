@@ -5,6 +5,12 @@ from .._proto import kv
 from .._records import printable, record_of
 
 
+def overruled() -> errors.Error:
+    """The error for a delete that a node of 0.4.0 has answered with OK and the mark `overruled`."""
+    message = "the keyspace's resolver has overruled the delete, so the value stays"
+    return error_of(kv.ErrorDetail(reason=errors.DeleteOverruled.reason, message=message), None, is_write=True)
+
+
 def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> errors.Error:
     kind = errors.class_of(detail.reason)
     message = detail.message
