@@ -1,6 +1,6 @@
 //! Request ids, and what a node remembers of the attempts of recent writes.
 
-use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
 use crate::model::version::Version;
 use crate::protocol::answer::{Answer, Reply};
@@ -72,14 +72,6 @@ impl WriteIdentity {
     }
 }
 
-/// The owner to which a node has forwarded a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Delegate {
-    pub owner: NodeId,
-    /// Set if the write leaves no receipt, and would double anywhere else: only this process may get its retries.
-    pub pinned: Option<Incarnation>,
-}
-
 /// The latest attempt of a write on this node.
 #[derive(Clone, Debug)]
 pub enum LastAttempt {
@@ -90,7 +82,8 @@ pub enum LastAttempt {
     Done(Reply),
     /// It has ended without a quorum. Some owners may have stored the version.
     Unknown(WriteIdentity),
-    SentTo(Delegate),
+    /// This node has forwarded it to this owner.
+    SentTo(NodeId),
     /// No attempt has written anything.
     Refused,
 }
@@ -202,7 +195,7 @@ impl Attempts {
         };
     }
 
-    pub fn forwarded(&mut self, request: RequestId, to: Delegate) {
+    pub fn forwarded(&mut self, request: RequestId, to: NodeId) {
         self.entry(request).1 = LastAttempt::SentTo(to);
     }
 
@@ -226,9 +219,10 @@ impl LastAttempt {
         !matches!(self, Self::Refused)
     }
 
+    /// The owner to which this node has forwarded the attempt.
     #[must_use]
-    pub const fn delegate(&self) -> Option<Delegate> {
-        if let Self::SentTo(delegate) = self { Some(*delegate) } else { None }
+    pub const fn delegate(&self) -> Option<NodeId> {
+        if let Self::SentTo(owner) = self { Some(*owner) } else { None }
     }
 }
 
@@ -321,7 +315,7 @@ mod tests {
         attempts.begin(KEY, 1, false);
         attempts.end(KEY, identity(0), &refusal);
         assert!(!attempts.last(Some(KEY)).may_have_written());
-        attempts.forwarded(KEY, Delegate { owner: NodeId(2), pinned: None });
+        attempts.forwarded(KEY, NodeId(2));
         assert_eq!(attempts.begin(KEY, 1, false), Seen::New);
         attempts.end(KEY, identity(0), &refusal);
         attempts.refused(KEY);

@@ -6,11 +6,9 @@ use super::{Node, Step, Waiter};
 use crate::cluster::gossip::Membership;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::Clocks;
-use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
-use crate::protocol::message::{Message, Refused};
+use crate::protocol::message::Message;
 use crate::protocol::request::Request;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 impl Node {
@@ -63,15 +61,7 @@ impl Node {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.on_answer(cx, neighbors, tag, from, outcome));
             }
             Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
-            Message::Forward { tag, incarnation, .. } if incarnation.0 != 0 && incarnation != self.view.incarnation => {
-                let error = if self.passes_writes_on() {
-                    OpError::NotAdmitted
-                } else {
-                    OpError::NoDot { refused: Refused::NotOwner.to_string() }
-                };
-                self.send(step, from, Message::Forwarded { tag, reply: Err(error) });
-            }
-            Message::Forward { tag, request, remaining_ms, .. } => {
+            Message::Forward { tag, request, remaining_ms } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
                 // A peer on an earlier release forwards a request without the id of the client's connection. Use the
                 // peer's node id as the connection id.

@@ -9,7 +9,7 @@ use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::erasure::KnownDelete;
-use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -124,9 +124,6 @@ pub enum Message {
         request: Box<Request>,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// The owner's incarnation at the first attempt, or zero to skip the check. An owner that has restarted since
-        /// must refuse a retry, because it can no longer detect duplicates.
-        incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
     Forwarded { tag: Tag, reply: Reply },

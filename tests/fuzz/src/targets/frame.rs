@@ -7,7 +7,7 @@ use mks_logic::cluster::RingDigest;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
-use mks_logic::model::id::{BUCKETS, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::id::{BUCKETS, Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
@@ -133,7 +133,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Read { tag, key: key("a"), epoch: Epoch(3), ring_digest: RingDigest(8), want: Want::Digest },
         Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version(3, 4, Some(b"other")))) },
         Message::Found { tag, outcome: ReadOutcome::Digest(1) },
-        Message::Forward { tag, request: Box::new(request), remaining_ms: 77, incarnation: Incarnation(3) },
+        Message::Forward { tag, request: Box::new(request), remaining_ms: 77 },
         Message::Forwarded { tag, reply: Err(OpError::NoOwner) },
         Message::Forwarded {
             tag,

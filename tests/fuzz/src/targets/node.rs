@@ -9,7 +9,7 @@ use mks::runtime::peer::{clocks, timing};
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::cluster::{RingDigest, State};
 use mks_logic::index::dots::DotAllocator;
-use mks_logic::model::id::{Incarnation, NodeId};
+use mks_logic::model::id::NodeId;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Now;
 use mks_logic::node::{Node, NodeOptions};
@@ -247,12 +247,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let put = request_of(Operation::Put { key: lock(), value: "mine".into() });
     let request = Request { condition: Some(Condition::Absent), ..put };
     let own = encode_request(&request).to_vec();
-    let forward = encoded(vec![Message::Forward {
-        tag: Tag(5),
-        request: Box::new(request),
-        remaining_ms: 800,
-        incarnation: Incarnation(0),
-    }]);
+    let forward = encoded(vec![Message::Forward { tag: Tag(5), request: Box::new(request), remaining_ms: 800 }]);
     for message in paxos(FORMED.epoch) {
         let (frame, wait) = (encoded(vec![message]), (6 + 8 * 12, Vec::new()));
         seeds.push(script([(0, forward.clone()), (0, frame.clone()), (1, frame), (4, own.clone()), wait]));

@@ -1,8 +1,7 @@
 //! Forwards a request to an owner, which then coordinates it, and relays the reply.
 
 use crate::cluster::Duty;
-use crate::coordinator::retry::Delegate;
-use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
 use crate::node::shared::ranking::Work;
@@ -20,8 +19,6 @@ const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 impl Node {
     /// Forwards a request to an owner of its partition. Prefers a fast owner, and skips the owners in `tried`.
-    ///
-    /// The owner must be known to support all features that the request uses ([`Request::level`]).
     pub(crate) fn forward(
         &mut self,
         step: &mut Step<'_>,
@@ -32,31 +29,14 @@ impl Node {
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         let owners = self.view.owners(place, request.reach).read;
-        let delegate = match self.attempts.last(request.request_id).delegate().filter(|last| last.pinned.is_some()) {
-            Some(last) if self.view.is_linked(last.owner) && !tried.contains(&last.owner) => last,
-            Some(_) => return Err(self.unknown_outcome(&request)),
-            None => {
-                let owner = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
-                self.delegate(owner.ok_or_else(|| self.no_coordinator(&request, place))?, &request, place)
-            }
-        };
+        let to = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
+        let to = to.ok_or_else(|| self.no_coordinator(&request, place))?;
         if let Some(id) = request.request_id {
-            self.attempts.forwarded(id, delegate);
+            self.attempts.forwarded(id, to);
         }
-        tried.insert(delegate.owner);
-        let forward = OpKind::Forward { to: delegate.owner, request: Box::new(request), place, tried };
-        self.send_forward(step, client, forward, delegate.pinned.unwrap_or(Incarnation(0)));
+        tried.insert(to);
+        self.send_forward(step, client, OpKind::Forward { to, request: Box::new(request), place, tried });
         Ok(())
-    }
-
-    /// Without receipts, releases promise that an operation counts once, and that a retry through an owner leaves no
-    /// second sibling.
-    fn delegate(&self, owner: NodeId, request: &Request, place: (KeyspaceId, PartitionId)) -> Delegate {
-        let lacks_receipt =
-            request.request_id.is_some() && self.is_causal_write(request) && !self.has_receipts(request);
-        let is_pinned = lacks_receipt && (self.is_typed_write(request) || self.owns(request, place));
-        let member = self.view.state.members.get(&owner).filter(|_| is_pinned);
-        Delegate { owner, pinned: member.map(|member| member.incarnation) }
     }
 
     /// The error for a request that no further owner can take.
@@ -86,7 +66,7 @@ impl Node {
         // Any other owner would have to rescan the watched keys, or would not recognize the retry.
         let earlier = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
-            _ => self.attempts.last(request.request_id).delegate().map(|last| last.owner),
+            _ => self.attempts.last(request.request_id).delegate(),
         };
         // Among equally fast owners, a request id selects the same one on all nodes and in all releases.
         let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
@@ -99,18 +79,12 @@ impl Node {
     }
 
     /// Registers a [`OpKind::Forward`] operation, and sends its request. Returns the operation's tag.
-    pub(crate) fn send_forward(
-        &mut self,
-        step: &mut Step<'_>,
-        (waiter, deadline): Client,
-        kind: OpKind,
-        incarnation: Incarnation,
-    ) -> Tag {
+    pub(crate) fn send_forward(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, kind: OpKind) -> Tag {
         let tag = self.next_tag();
         let OpKind::Forward { to, request, .. } = &kind else { return impossible() };
         self.stats.forwards += 1;
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
-        self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms, incarnation });
+        self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms });
         self.ops.insert(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
         tag
     }
@@ -140,8 +114,7 @@ impl Node {
         if *to == peer && request.operation.reads() {
             let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
             let request = request.clone();
-            let incarnation = Incarnation(0);
-            self.send(step, peer, Message::Forward { tag, request, remaining_ms, incarnation });
+            self.send(step, peer, Message::Forward { tag, request, remaining_ms });
         }
     }
 

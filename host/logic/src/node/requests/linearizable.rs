@@ -14,7 +14,7 @@ use super::plugin::PluginCall;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
-use crate::model::id::{Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
@@ -129,7 +129,7 @@ impl Node {
             self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);
         tried.insert(to);
         let forward = OpKind::Forward { to, request: Box::new(request), place, tried };
-        let tag = self.send_forward(step, client, forward, Incarnation(0));
+        let tag = self.send_forward(step, client, forward);
         // A timer that is due at once could pass the request around without end, within one step.
         self.ops.hedges.insert((step.now.mono_us + wait_us.max(1), tag));
         Ok(())

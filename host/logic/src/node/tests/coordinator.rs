@@ -1,7 +1,7 @@
 //! Tests of the node as a coordinator.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp};
-use crate::model::id::{Epoch, Incarnation, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -93,8 +93,7 @@ fn a_request_is_forwarded_at_most_once() {
 
     // The owner coordinates the write, and replies to the forwarding node.
     let mut owner = Solo::member(owner.0, &state);
-    let forward =
-        Message::Forward { tag: *tag, request: request.clone(), remaining_ms: 50, incarnation: Incarnation(0) };
+    let forward = Message::Forward { tag: *tag, request: request.clone(), remaining_ms: 50 };
     let out = owner.receive(sender, forward.clone());
     owner.store_local(&out);
     let helper = sends(&out)[0].0;

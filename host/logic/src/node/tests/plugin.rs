@@ -2,7 +2,7 @@
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::model::context::Context;
-use crate::model::id::{Incarnation, Key, NodeId};
+use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::port::TypeError;
@@ -150,21 +150,6 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { write: true, .. })));
     let new = Request { request_id: Some(8), ..apply("a") };
     assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "a new request id has no earlier attempt");
-}
-
-#[test]
-fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
-    let mut solo = solo();
-    let forward = |incarnation| Message::Forward {
-        tag: crate::protocol::message::Tag(5),
-        request: apply("a").into(),
-        remaining_ms: 50,
-        incarnation: Incarnation(incarnation),
-    };
-    let out = solo.receive(N2, forward(9));
-    let answers = sends(&out);
-    assert!(matches!(&answers[..], [(N2, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{out:?}");
-    assert!(solo.receive(N2, forward(1)).iter().any(|e| matches!(e, Effect::Disk(Job::Read(_)))));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::coordinator::{get, put};
 use super::solo::{Solo, reply, sends, tag};
 use crate::cluster::{Entry, LEVEL, RegionChange, State};
-use crate::model::id::{Incarnation, NodeId};
+use crate::model::id::NodeId;
 use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::{Item, Operation};
@@ -92,7 +92,7 @@ fn a_restarted_owner_names_its_restart_if_a_write_is_for_its_earlier_process() {
     let plain = formed(5, (3, 2, 2));
     let (me, from) = (owners(&plain, &key("k"))[0], non_owner(&plain, &key("k")));
     let mut solo = Solo::member(me.0, &region_with_restarted(me));
-    let (tag, incarnation) = (Tag(7), Incarnation(me.0));
-    let out = solo.receive(from, Message::Forward { tag, request: put("v").into(), remaining_ms: 100, incarnation });
+    let tag = Tag(7);
+    let out = solo.receive(from, Message::Forward { tag, request: put("v").into(), remaining_ms: 100 });
     assert_eq!(sends(&out), [(from, Message::Forwarded { tag, reply: Err(OpError::NotAdmitted) })]);
 }

@@ -1,7 +1,7 @@
 //! Tests of how a node ranks slow owners, and of what it refuses when too many are away.
 
 use super::solo::{START_MS, Solo, own_read, own_write, reply, sends};
-use crate::model::id::{Epoch, Incarnation, Key, NodeId};
+use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::error::{MissedQuorum, OpError};
@@ -125,12 +125,7 @@ fn a_stalled_owner_keeps_a_put_that_it_has_begun() {
 fn a_stalled_owner_refuses_a_forwarded_causal_put() {
     let mut solo = measured([1, 1]);
     stall_disk(&mut solo);
-    let forward = |request: Request| Message::Forward {
-        tag: Tag(1),
-        request: request.into(),
-        remaining_ms: 9,
-        incarnation: Incarnation(0),
-    };
+    let forward = |request: Request| Message::Forward { tag: Tag(1), request: request.into(), remaining_ms: 9 };
     for request in [causal_put(1), Request { request_id: None, ..causal_put(2) }] {
         let sent = sends(&solo.receive(NodeId(2), forward(request)));
         assert!(matches!(sent[..], [(_, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{sent:?}");

@@ -81,9 +81,9 @@ pub fn to_wire(message: Message) -> PeerMessage {
             };
             (tag, Body::Found(wire::Found { outcome: Some(outcome) }))
         }
-        Message::Forward { tag, request, remaining_ms, incarnation } => {
+        Message::Forward { tag, request, remaining_ms } => {
             let request = forward::encode_request(&request);
-            (tag, Body::Forward(wire::Forward { request, remaining_ms, incarnation: incarnation.0 }))
+            (tag, Body::Forward(wire::Forward { request, remaining_ms }))
         }
         Message::Forwarded { tag, reply } => {
             (tag, Body::Forwarded(wire::Forwarded { reply: forward::encode_reply(&reply) }))
@@ -142,8 +142,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
         Body::Forward(forwarded) => {
             let request = forward::decode_request(forwarded.request).map_err(|_| Malformed("a damaged request"))?;
             let remaining_ms = forwarded.remaining_ms;
-            let incarnation = Incarnation(forwarded.incarnation);
-            Ok(Message::Forward { tag, request: Box::new(request), remaining_ms, incarnation })
+            Ok(Message::Forward { tag, request: Box::new(request), remaining_ms })
         }
         Body::Forwarded(forwarded) => {
             let reply = forward::decode_reply(forwarded.reply).map_err(|_| Malformed("a damaged reply"))?;
@@ -409,7 +408,7 @@ mod tests {
             Message::Found { tag, outcome: ReadOutcome::Record(Record::default()) },
             Message::Found { tag, outcome: ReadOutcome::Digest(1) },
             Message::Found { tag, outcome: ReadOutcome::StaleEpoch { current: Epoch(9) } },
-            Message::Forward { tag, request: Box::new(request), remaining_ms: 77, incarnation: Incarnation(3) },
+            Message::Forward { tag, request: Box::new(request), remaining_ms: 77 },
             Message::Forwarded { tag, reply: Err(mks_logic::protocol::error::OpError::NoOwner) },
         ]);
         samples.extend(outcomes().map(|outcome| Message::Written { tag, outcome }));
@@ -465,7 +464,7 @@ mod tests {
                 ..wire::Written::default()
             })),
             Some(Body::Found(wire::Found { outcome: Some(found::Outcome::Record("garbage".into())) })),
-            Some(Body::Forward(wire::Forward { request: "\u{1}garbage".into(), remaining_ms: 1, incarnation: 0 })),
+            Some(Body::Forward(wire::Forward { request: "\u{1}garbage".into(), remaining_ms: 1 })),
         ] {
             assert!(from_wire(PeerMessage { tag: 1, body: body.clone() }).is_err(), "{body:?}");
         }

@@ -55,12 +55,6 @@ impl Node {
         let place = self.view.place_of(key);
         let is_owner = self.owns(request, place);
         let last = self.attempts.last(request.request_id);
-        if last.delegate().is_some_and(|delegate| delegate.pinned.is_some()) {
-            return if is_forwarded { Err(self.unknown_outcome(request)) } else { Ok(Route::Forward(place)) };
-        }
-        if !is_owner && last.was_coordinated() && self.is_typed_write(request) && !self.has_receipts(request) {
-            return Err(self.unknown_outcome(request));
-        }
         let owners = || self.view.owners(place, request.reach).all();
         // Fallback nodes can store a sloppy write if no owner is reachable.
         let is_last_resort = || request.sloppy && !owners().iter().any(|owner| self.view.is_reachable(*owner));
@@ -92,13 +86,11 @@ impl Node {
     ) -> Result<Route, OpError> {
         let owners = self.view.owners(place, request.reach);
         let is_slow = self.view.has_slow_disk(step.now.mono_us, owners.read, request.quorum.unwrap_or(owners.w[0]));
-        // A node of an older release would try the next owner, and send the retry of a put to this one again.
-        let may_refuse = request.request_id.is_none() || self.is_typed_write(request) || self.has_receipts(request);
         let is_in_doubt = !self.view.may_in(place.1, Duty::Count) && owners.read.len() > 1;
         let is_fetching = !owners.old.contains(&self.view.me) && !owners.read.contains(&self.view.me);
         if !is_forwarded && (is_slow || is_in_doubt || is_fetching && self.has_receipts(request)) {
             Ok(Route::Forward(place))
-        } else if is_slow && may_refuse && self.view.is_disk_stalled() {
+        } else if is_slow && self.view.is_disk_stalled() {
             Err(OpError::NoDot { refused: "its disk is stalled".into() })
         } else {
             Ok(Route::Local)
