@@ -6,6 +6,7 @@ use crate::index::digest::{DigestTable, HoldsDigests, recompute};
 use crate::index::dots::DotAllocator;
 use crate::index::gaps::GapTable;
 use crate::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
+use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::record::Record;
@@ -19,6 +20,7 @@ use crate::port::{
 use crate::protocol::event::Input;
 use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
 use crate::protocol::message::WriteOutcome;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica::{MetaCache, Ports};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -450,8 +452,8 @@ pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
 
 /// Builds the result that the local store returns after it has applied a CRDT write. `state` is the new CRDT state.
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
-    let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
-    let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version.clone() });
+    let (dot, digest) = (Dot { counter, ..job.write.version.dot }, value_digest(Some(state.as_bytes())));
+    let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.write.version.clone() });
     WriteOutcome::Applied { version, superseded, reply: None, answer: None }
 }
 
@@ -460,22 +462,32 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
     let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver, erases: false };
     let (key, superseded, durability) = (key.clone(), Context::default(), Durability::Sync);
-    WriteJob {
-        job,
-        key,
-        version,
-        superseded,
-        allocate_dot: None,
-        fresh: true,
-        durability,
-        policy,
-        replaces: false,
-        restores: false,
-        required_dots: Vec::new(),
-        needs_original: false,
-        base_ballot: None,
-        apply: None,
-        receipt: None,
+    WriteJob::new(job, Write::new(key, version, superseded, WriteOrigin::Client, durability), policy)
+}
+
+impl WriteJob {
+    pub(crate) fn with_origin(self, origin: WriteOrigin) -> Self {
+        Self { write: Write { origin, ..self.write }, ..self }
+    }
+
+    pub(crate) fn into_repair(self) -> Self {
+        self.with_origin(WriteOrigin::Repair)
+    }
+
+    pub(crate) fn with_version(self, version: Version) -> Self {
+        Self { write: Write { version, ..self.write }, ..self }
+    }
+
+    pub(crate) fn with_superseded(self, superseded: Context) -> Self {
+        Self { write: Write { superseded, ..self.write }, ..self }
+    }
+
+    pub(crate) fn with_durability(self, durability: Durability) -> Self {
+        Self { write: Write { durability, ..self.write }, ..self }
+    }
+
+    pub(crate) fn with_receipt(self, id: ReceiptId) -> Self {
+        Self { write: Write { receipt: Some(id), ..self.write }, ..self }
     }
 }
 

@@ -19,6 +19,7 @@ use mks_logic::port::{
 };
 use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::message::WriteOutcome;
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_logic::replica::{MetaCache, Ports, merge_writes};
 use mks_store::{BUILT, Engine, Options, open};
 use parking_lot::Mutex;
@@ -189,23 +190,7 @@ fn write(n: u64) -> WriteJob {
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
     let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver, erases: false };
     let (superseded, durability) = (Context::default(), Durability::Os);
-    WriteJob {
-        job: JobId(n),
-        key,
-        version,
-        superseded,
-        allocate_dot: None,
-        fresh: true,
-        durability,
-        policy,
-        replaces: false,
-        restores: false,
-        required_dots: Vec::new(),
-        needs_original: false,
-        base_ballot: None,
-        apply: None,
-        receipt: None,
-    }
+    WriteJob::new(JobId(n), Write::new(key, version, superseded, WriteOrigin::Client, durability), policy)
 }
 
 /// One variant of the benchmark: a store with or without anti-entropy digests, and its measured times.

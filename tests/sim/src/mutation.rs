@@ -30,7 +30,7 @@ mutations! {
     /// Injected bug: a replica accepts a client's write even if it stores a later timestamp for the key. A correct
     /// replica rejects the write, so that the coordinator retries with a higher timestamp. Only repairs skip this
     /// check.
-    NoFreshMark, "no-fresh-mark";
+    WriteAsRepair, "write-as-repair";
     /// Injected bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale,
     /// although a majority of replicas have already stored it. At that point the timestamp must be final.
     OrderForgotten, "order-forgotten";

@@ -1,7 +1,7 @@
 //! The coordinator's state machine for one quorum write: a put, a delete or an operation on a data type.
 //!
 //! The node sends the version to all N owners of the key, and passes each answer to [`WriteOp::answered`], which
-//! returns the [`WriteStep`] step. The write succeeds when W owners have stored it. It fails when so few owners are
+//! returns the next [`WriteStep`]. The write succeeds when W owners have stored it. It fails when so few owners are
 //! left that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
 //!
 //! Six cases extend this basic flow:
@@ -26,16 +26,17 @@ use super::quorum::{FALLBACKS_MAX, QuorumOptions, Spread, Tally, Verdict};
 use super::retry::WriteIdentity;
 use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
-use crate::index::receipt::ReceiptId;
-use crate::model::context::Context;
 use crate::model::erasure::KnownDelete;
-use crate::model::id::{Epoch, Key, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::port::{Durability, Policy, TypeError};
+use crate::port::{Policy, TypeError};
 use crate::protocol::answer::Reply;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -65,32 +66,44 @@ impl WriteStage {
     }
 }
 
+/// What the client expects in the reply to a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ExpectedAnswer {
+    /// The timestamp, and the context if the keyspace has one.
+    Written,
+    /// The same, unless the touch of a data type has found no value.
+    Touched,
+    /// The data type's reply to an operation.
+    Applied,
+    /// That reply, and the answer to a question about the new state.
+    AppliedAndViewed,
+}
+
+impl ExpectedAnswer {
+    const fn of(request: &Request, policy: Policy) -> Self {
+        match request.operation {
+            Operation::Apply { .. } if request.question.is_some() => Self::AppliedAndViewed,
+            Operation::Apply { .. } => Self::Applied,
+            Operation::Touch { .. } if policy.typed() => Self::Touched,
+            _ => Self::Written,
+        }
+    }
+}
+
 /// The coordinator's state of one write in progress.
 #[derive(Clone, Debug)]
 pub struct WriteOp {
-    pub key: Key,
-    /// The version that the current attempt sends to the owners. In a causal keyspace, its dot's counter is zero until
-    /// the coordinator has stored it locally.
-    pub version: Version,
-    /// The dots of the versions that this write replaces.
-    pub superseded: Context,
-    /// The CRDT operation that the coordinator must still apply to its local record. Until then, the field `version` is
-    /// a placeholder without a payload.
+    /// The current attempt. [`Self::for_owner`] and [`Self::as_repair`] give it the origin with which it is sent.
+    pub write: Write,
+    /// The operation that the coordinator's own store must still apply. Until then, the version has no value.
     pub apply: Option<Apply>,
-    /// Keeps a causal write from being applied twice: its id, and the claim of this attempt (zero for the first).
-    pub receipt: Option<(ReceiptId, Hlc)>,
-    /// Set if `version` is from an earlier attempt, whose epoch owners no longer accept: the epoch of this attempt.
-    pub repeated_in: Option<Epoch>,
-    /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
-    pub is_operation: bool,
-    /// Whether the write is from a restore. The limits on siblings don't apply to it.
-    pub restores: bool,
+    /// The claim with which this attempt has fenced off the earlier ones. Zero for the first attempt.
+    pub claim: Hlc,
+    expected: ExpectedAnswer,
     /// The coordinator's epoch when the request began. For a CRDT operation, that is before its initial read.
     pub began: Epoch,
     /// The owners of the key. Quorum counting identifies each owner by its index in this list.
     pub owners: Nodes,
-    /// The durability that an owner must reach before it acknowledges the write.
-    pub durability: Durability,
     /// The conflict resolution policy of the keyspace.
     pub policy: Policy,
     /// Whether the client requested a sloppy quorum.
@@ -127,10 +140,6 @@ pub struct WriteOp {
     plugin_reply: Option<Bytes>,
     /// The answer to the client's question about the new state.
     plugin_answer: Option<Bytes>,
-    /// Whether the client has asked such a question.
-    pub has_question: bool,
-    /// Whether the client has touched the value of a data type.
-    pub is_typed_touch: bool,
     /// The owners that have judged the put without a delete that another owner knows, as a bit set.
     uninformed: u32,
     /// The owners that were uninformed at some time. They have accepted the timestamp, so they help to order the write.
@@ -159,32 +168,21 @@ pub enum WriteStep {
 }
 
 impl WriteOp {
-    /// Creates the state for a write of `version`. The write replaces the versions whose dots are in `superseded`.
+    /// Creates the state for `write`, which serves `request`.
     #[must_use]
-    pub fn new(
-        key: Key,
-        (version, superseded): (Version, Context),
-        replicas: ReplicaSet,
-        durability: Durability,
-        policy: Policy,
-    ) -> Self {
+    pub fn new(write: Write, request: &Request, replicas: ReplicaSet, policy: Policy) -> Self {
         let mut op = Self {
-            key,
-            stage: WriteStage::first(&version),
-            began: version.epoch,
-            is_operation: false,
-            restores: false,
-            skipped: 0,
-            version,
-            superseded,
+            stage: WriteStage::first(&write.version),
+            began: write.version.epoch,
+            write,
             apply: None,
-            receipt: None,
-            repeated_in: None,
+            claim: Hlc::ZERO,
+            expected: ExpectedAnswer::of(request, policy),
+            skipped: 0,
             owners: Nodes::new(),
-            durability,
             policy,
-            sloppy: false,
-            options: QuorumOptions::default(),
+            sloppy: request.sloppy,
+            options: QuorumOptions::of(request),
             ring_digest: RingDigest::default(),
             owner_sets: [0; 2],
             home_sets: [0; 2],
@@ -198,14 +196,26 @@ impl WriteOp {
             owners_overdue: false,
             plugin_reply: None,
             plugin_answer: None,
-            has_question: false,
-            is_typed_touch: false,
             uninformed: 0,
             uncounted: 0,
             is_overruled: false,
         };
         op.set_replicas(replicas);
         op
+    }
+
+    /// The write that an owner gets while the client waits.
+    #[must_use]
+    pub fn for_owner(&self) -> Write {
+        let write = self.write.clone();
+        if write.is_repeat() || !self.is_ordered() { write } else { Write { origin: WriteOrigin::Ordered, ..write } }
+    }
+
+    /// The write that an owner gets after the reply. An owner with a later timestamp must not refuse it, because that
+    /// refusal serves only to order a write after those that were acknowledged before it began.
+    #[must_use]
+    pub fn as_repair(&self) -> Write {
+        Write { origin: WriteOrigin::Repair, ..self.write.clone() }
     }
 
     /// Sets the write's owners and fallback nodes, and resets the count of acknowledgements.
@@ -238,14 +248,14 @@ impl WriteOp {
     /// Makes this retry resend the `version` of an earlier attempt. `ordered` means that its timestamp is final.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { WriteStage::Ordered } else { WriteStage::first(&version) };
-        self.version = version;
+        self.write.version = version;
     }
 
     /// Marks the counters that this write's dot skipped as superseded, so that the causal context has no gap. For
     /// example, counter 9 with `skipped` = 3 marks 6 to 8, which no live version uses.
     pub fn supersede_skipped(&mut self, skipped: u64) {
         self.skipped = skipped;
-        self.superseded.add_preceding(self.version.dot, skipped);
+        self.write.superseded.add_preceding(self.write.version.dot, skipped);
     }
 
     /// Moves this write to the stage in which the coordinator stores it locally to get its dot (unique version id).
@@ -263,8 +273,8 @@ impl WriteOp {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let seen_bytes = |apply: &Apply| apply.seen.iter().map(Version::value_bytes).sum();
-        let value_bytes = self.apply.as_ref().map_or(self.version.value_bytes(), seen_bytes);
-        self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.superseded.bytes()
+        let value_bytes = self.apply.as_ref().map_or(self.write.version.value_bytes(), seen_bytes);
+        self.write.key.partition_key.len() + self.write.key.sort_key.len() + value_bytes + self.write.superseded.bytes()
     }
 
     /// Whether `replicas` names the same owners as the replica set to which this write is being sent. For a moving
@@ -284,8 +294,11 @@ impl WriteOp {
     /// applied the write's CRDT operation, the returned dot is that attempt's dot.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
-        let identity =
-            WriteIdentity { ordered: self.is_ordered(), skipped: self.skipped, ..WriteIdentity::of(&self.version) };
+        let identity = WriteIdentity {
+            ordered: self.is_ordered(),
+            skipped: self.skipped,
+            ..WriteIdentity::of(&self.write.version)
+        };
         match self.apply {
             Some(Apply { action: ApplyAction::Rewrite(dot), .. }) if self.lacks_dot() => {
                 WriteIdentity { dot, ..identity }
@@ -355,7 +368,7 @@ impl WriteOp {
 
     /// Handles the answer of an owner or a fallback node to the current attempt, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> WriteStep {
-        if self.stage == WriteStage::AllocatingDot && node == self.version.dot.node {
+        if self.stage == WriteStage::AllocatingDot && node == self.write.version.dot.node {
             self.stage = WriteStage::NeedsDot;
         }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
@@ -367,15 +380,15 @@ impl WriteOp {
                 self.tally.ack(i);
             }
             WriteOutcome::DotAllocated(Allocated { counter, skipped }) => {
-                self.version.dot.counter = *counter;
+                self.write.version.dot.counter = *counter;
                 self.stage = WriteStage::Replicating;
                 self.supersede_skipped(*skipped);
                 self.tally.ack(i);
             }
             WriteOutcome::Applied { version, superseded, reply, answer } => {
-                self.version = Version::clone(version);
+                self.write.version = Version::clone(version);
                 self.stage = WriteStage::Replicating;
-                self.superseded = superseded.clone();
+                self.write.superseded = superseded.clone();
                 self.plugin_reply = reply.clone();
                 self.plugin_answer = answer.clone();
                 self.apply = None;
@@ -424,9 +437,9 @@ impl WriteOp {
     /// An owner that has missed a delete may have let the deleted value win over a put. So only the owners with the
     /// latest cutoff count. A write quorum includes one that knows the latest acknowledged delete.
     fn count_stored(&mut self, owner: usize, delete: KnownDelete) {
-        let carried = KnownDelete::of(&self.version);
+        let carried = KnownDelete::of(&self.write.version);
         if delete > carried {
-            delete.add_to(&mut self.version);
+            delete.add_to(&mut self.write.version);
             let acks = self.tally.take_acks();
             self.uninformed |= acks & !(1 << owner);
             self.uncounted |= acks;
@@ -446,7 +459,7 @@ impl WriteOp {
     }
 
     /// Counts a "stale timestamp" answer. Returns true if the timestamp is final, so the owner should be asked to merge
-    /// the write anyway. Older releases reject that request too, hence the limit [`MERGES_MAX`].
+    /// the write anyway. Tombstone GC can make it refuse again, hence the limit [`MERGES_MAX`].
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX

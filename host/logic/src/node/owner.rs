@@ -6,7 +6,7 @@ use super::shared::context::context;
 use super::shared::jobs::JobFor;
 use super::shared::ring_digests::RingMatch;
 use super::subsystems::acceptor::{HeldOffer, VoteRecipient};
-use super::subsystems::local_store::{OwnerWrite, admit_key, admit_partition, submit_write};
+use super::subsystems::local_store::{admit_key, admit_partition, submit_write};
 use super::{Node, Step};
 use crate::cluster::Duty;
 use crate::model::context::Context;
@@ -14,9 +14,11 @@ use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
+use crate::protocol::job::WriteJob;
 use crate::protocol::job::{Job, ListJob, ReadJob};
 use crate::protocol::message::{Message, PageOutcome, PaxosAsk, ReadOutcome, Refused, Tag, Vote, Want, WriteOutcome};
 use crate::protocol::page::PageAsk;
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::VecDeque;
 
 /// Requests that peers sent in a later epoch than this node's. They wait until this node reaches that epoch.
@@ -32,8 +34,10 @@ impl Node {
     /// ring.
     pub(crate) fn serve_peer(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let (epoch, ring_digest) = match &message {
-            Message::Write { repeated_in: Some(epoch), ring_digest, .. } => (*epoch, Some(*ring_digest)),
-            Message::Write { version, fresh, ring_digest, .. } => (version.epoch, fresh.then_some(*ring_digest)),
+            Message::Write { write, ring_digest, .. } => match write.quorum_epoch() {
+                Some(epoch) => (epoch, Some(*ring_digest)),
+                None => (write.version.epoch, None),
+            },
             Message::StoreHint { version, ring_digest, .. } => (version.epoch, Some(*ring_digest)),
             Message::Read { epoch, ring_digest, .. }
             | Message::List { epoch, ring_digest, .. }
@@ -60,22 +64,7 @@ impl Node {
             }
         }
         match message {
-            Message::Write {
-                tag,
-                key,
-                version,
-                superseded,
-                fresh,
-                ordered,
-                restores,
-                durability,
-                receipt,
-                repeated_in,
-                ..
-            } => {
-                let plain = OwnerWrite::plain(key, version, superseded, fresh, durability);
-                self.serve_write(step, from, tag, OwnerWrite { ordered, restores, receipt, repeated_in, ..plain });
-            }
+            Message::Write { tag, write, .. } => self.serve_write(step, from, tag, write),
             Message::Read { tag, key, want, .. } => {
                 let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
                 let outcome = match admitted {
@@ -110,7 +99,9 @@ impl Node {
     /// Queues a message from a later epoch until this node catches up. Answers `Busy` if the queue is full.
     fn defer_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let bytes = match &message {
-            Message::Write { version, .. } | Message::StoreHint { version, .. } => version.value_bytes(),
+            Message::Write { write: Write { version, .. }, .. } | Message::StoreHint { version, .. } => {
+                version.value_bytes()
+            }
             Message::Paxos { ask, .. } => ask.bytes(),
             _ => 0,
         };
@@ -169,9 +160,12 @@ impl Node {
     }
 
     /// Starts the disk job for a peer's write, or refuses the write.
-    fn serve_write(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, write: OwnerWrite) {
+    fn serve_write(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, write: Write) {
         match self.admit_write(step, from, &write) {
-            Ok(policy) => self.write_local(step, JobFor::Peer { node: from, tag }, write, policy),
+            Ok(policy) => {
+                let job = WriteJob::new(self.new_job(JobFor::Peer { node: from, tag }), write, policy);
+                self.write_local(step, job);
+            }
             Err(outcome) => self.send(step, from, Message::Written { tag, outcome }),
         }
     }
@@ -181,10 +175,10 @@ impl Node {
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
-        write: &OwnerWrite,
+        write: &Write,
     ) -> Result<Policy, WriteOutcome> {
         let late = self.refusal_if_closed(write);
-        let epoch = write.request_epoch();
+        let epoch = write.quorum_epoch();
         if epoch.is_some_and(|epoch| !self.view.accepts_epoch(epoch)) {
             Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
         } else if epoch.is_some() && !self.view.may_in(self.view.place_of(&write.key).1, Duty::Count) {
@@ -211,18 +205,18 @@ impl Node {
 
     /// Returns the refusal for a write that is so old that tombstone GC may have purged a later delete. Storing such a
     /// write could bring back a deleted value.
-    fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
+    fn refusal_if_closed(&self, write: &Write) -> Option<WriteOutcome> {
         // Just after a start, this node does not know yet how far tombstone GC has got. It can't tell whether the write
         // is too old to store safely, so answer `Busy`.
-        if !self.gc.knows_purged() || !write.fresh && !self.view.may(Duty::TakeRepairs) {
+        if !self.gc.knows_purged() || !write.origin.is_new() && !self.view.may(Duty::TakeRepairs) {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.view.state.partition_bits).partition;
         let causal = self.view.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
-        let closed = write.repeated_in.is_none() && self.gc.is_closed(&self.view, partition, &write.version, causal);
+        let closed = !write.is_repeat() && self.gc.is_closed(&self.view, partition, &write.version, causal);
         // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
         // coordinator retry with a later one.
-        closed.then(|| match write.fresh {
+        closed.then(|| match write.origin.is_new() {
             true => WriteOutcome::StaleTimestamp { latest: self.gc.timestamp_lower_bound(&self.view, partition) },
             false => WriteOutcome::Refused(Refused::Closed),
         })
@@ -250,19 +244,19 @@ impl Node {
     }
 
     /// Starts a write job on the local store. The caller has already checked the write.
-    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, mut write: OwnerWrite, policy: Policy) {
-        write.needs_original = write.version.is_touched()
-            && self.gc.may_have_purged_since_read(&self.view, self.view.place_of(&write.key).1, &write.version);
+    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, mut job: WriteJob) {
+        let Write { key, version, origin, .. } = &job.write;
+        let partition = || self.view.place_of(key).1;
+        job.needs_original =
+            version.is_touched() && self.gc.may_have_purged_since_read(&self.view, partition(), version);
         // An owner stores no further version of a closed epoch. It only confirms that it has it, or its successor.
-        if write.repeated_in.is_some()
-            && self.gc.is_closed(&self.view, self.view.place_of(&write.key).1, &write.version, true)
-        {
-            write.required_dots.push(write.version.dot);
+        if job.write.is_repeat() && self.gc.is_closed(&self.view, partition(), version, true) {
+            job.required_dots.push(version.dot);
         }
-        if write.fresh {
-            self.anti_entropy.note_write(step.now.mono_us, self.view.place_of(&write.key).1);
+        if origin.is_new() {
+            self.anti_entropy.note_write(step.now.mono_us, partition());
         }
-        submit_write(&mut context!(self, step), &mut self.acceptor, origin, write, policy);
+        submit_write(&mut context!(self, step), &mut self.acceptor, job);
     }
 
     /// Serves a coordinator's Paxos request. The coordinator may be this node.
@@ -295,9 +289,11 @@ impl Node {
                         self.acceptor.promise_offer(cx, &self.gc, recipient.node, &key, version.written, base)?;
                     }
                     let proposal = self.acceptor.accept(cx, &self.gc, recipient, &key, &version, next)?;
-                    let plain = OwnerWrite::plain(key, version, Context::default(), true, Durability::Sync);
-                    let write = OwnerWrite { base_ballot: offer.map(|base| base.ballot), ..plain };
-                    self.write_local(step, JobFor::Acceptor, write, policy);
+                    let origin =
+                        offer.map_or(WriteOrigin::Proposal, |base| WriteOrigin::Offer { base_ballot: base.ballot });
+                    let write = Write::new(key, version, Context::default(), origin, Durability::Sync);
+                    let job = WriteJob::new(self.new_job(JobFor::Acceptor), write, policy);
+                    self.write_local(step, job);
                     self.acceptor.vote_after(self.serial.last_job(), proposal);
                 }
             }

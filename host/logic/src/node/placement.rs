@@ -139,7 +139,7 @@ impl Node {
     /// now refuse.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
         match self.ops.get(&tag).map(|op| &op.kind) {
-            Some(OpKind::Write { op, .. }) => !op.is_for(&self.owners_of_write(&op.key, op.options)),
+            Some(OpKind::Write { op, .. }) => !op.is_for(&self.owners_of_write(&op.write.key, op.options)),
             // Restart a read if the key's owners changed or now refuse the read's epoch. A mere resend would keep the
             // outdated answers in the quorum.
             Some(OpKind::Read(op)) => {

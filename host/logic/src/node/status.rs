@@ -117,7 +117,8 @@ impl Node {
         let mut running = self.ops.iter().map(|(_, op)| op).filter(|op| op.waiter != Waiter::Replied);
         // A touch repeats the timestamp of another write.
         let is_it = |version: &Version| version.written == written && !version.is_touched();
-        running.any(|op| matches!(&op.kind, OpKind::Write { op, .. } if is_it(&op.version) && op.key == *key))
+        running
+            .any(|op| matches!(&op.kind, OpKind::Write { op, .. } if is_it(&op.write.version) && op.write.key == *key))
     }
 
     /// The partitions that are moving to or from this node.

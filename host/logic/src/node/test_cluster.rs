@@ -11,7 +11,7 @@ use crate::model::version::Version;
 use crate::protocol::answer::Reply;
 use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::exchange::Work;
-use crate::protocol::job::{Done, Job, MoveJob, MoveWork, WriteJob};
+use crate::protocol::job::{Done, Job, MoveJob, MoveWork};
 use crate::protocol::message::{Message, WriteOutcome};
 use crate::protocol::request::Request;
 use crate::replica::merge_writes;
@@ -142,7 +142,7 @@ impl TestCluster {
     /// Stores a write of the node `author` on the disk of the node `id` only.
     pub(super) fn write_key(&mut self, id: u64, key: &Key, author: u64, at: u64) {
         let version = Version { epoch: self.state.epoch, ..version(author, at, Hlc(at), Some("v")) };
-        let jobs = [WriteJob { fresh: false, ..job(key, version) }];
+        let jobs = [job(key, version).into_repair()];
         let rules = self.rules.get(&NodeId(id)).copied().unwrap_or(FakeResolver::Work);
         assert_eq!(merge_writes(self.disk(id).ports(&rules), &jobs).0, [WriteOutcome::Stored]);
     }

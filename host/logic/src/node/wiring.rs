@@ -10,7 +10,7 @@ use super::subsystems::acceptor::Acceptor;
 use super::subsystems::anti_entropy::{AntiEntropy, SyncNeighbors};
 use super::subsystems::comparison::{FullComparisons, Pair, SyncPurpose};
 use super::subsystems::hints::{HintNeighbors, Hints};
-use super::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
+use super::subsystems::local_store::{admit_key, submit_repairs};
 use super::subsystems::moves::{MoveNeighbors, MovePreconditions, Moves};
 use super::subsystems::proposer::{Proposer, ProposerNeighbors, RoundAction};
 use super::subsystems::scrub::{ScrubNeighbors, Scrubber};
@@ -20,6 +20,7 @@ use crate::model::id::{Key, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::port::Durability;
+use crate::protocol::write::Write;
 use crate::replica::sync::CopyCursor;
 use alloc::vec::Vec;
 
@@ -263,9 +264,9 @@ impl MoveNeighbors for AroundMoves<'_> {
         record: Record,
     ) -> Option<usize> {
         let policy = admit_key(cx, moves, key).ok()?;
-        let writes = OwnerWrite::of_record(cx.view.state.epoch, key, record, Durability::Sync);
+        let writes = Write::repairs_of(cx.view.state.epoch, key, record, Durability::Sync);
         let count = writes.len();
-        writes.into_iter().for_each(|write| submit_write(cx, self.acceptor, origin, write, policy));
+        submit_repairs(cx, self.acceptor, origin, writes, policy);
         Some(count)
     }
 

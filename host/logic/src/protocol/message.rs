@@ -18,6 +18,7 @@ use crate::protocol::answer::Reply;
 use crate::protocol::exchange::{SyncAnswer, SyncAsk};
 use crate::protocol::page::{Page, PageAsk};
 use crate::protocol::request::Request;
+use crate::protocol::write::Write;
 use alloc::boxed::Box;
 use bytes::Bytes;
 
@@ -31,31 +32,10 @@ pub enum Message {
     /// The coordinator asks an owner to merge a version into its record.
     Write {
         tag: Tag,
-        key: Key,
-        version: Version,
-        /// The dots of the older versions that this write supersedes.
-        superseded: Context,
-        /// True for a client's write, false for a repair. The owner rejects a client's write if the stored record is
-        /// newer.
-        fresh: bool,
-        /// Whether this client write's timestamp is final, because a majority has stored the write. If so, the owner
-        /// must merge the write even if the stored record has a later timestamp.
-        ordered: bool,
-        /// Whether the write is from a restore. The limits on siblings don't apply to it.
-        restores: bool,
-        /// A hash of the coordinator's ring for the epoch in `version`. The owner compares it with its own ring, to
-        /// detect a mismatch.
-        ///
-        /// The owner does this only for client writes. A repair may carry a version from an old epoch, whose ring is no
-        /// longer known.
+        /// A hash of the coordinator's ring in [`Write::quorum_epoch`], by which the owner detects that the
+        /// coordinator has a different ring. A repair has no such epoch, and the owner ignores its hash.
         ring_digest: RingDigest,
-        /// The durability that the owner must reach before it acknowledges.
-        durability: Durability,
-        /// The id of a client's write in a causal keyspace. The owner stores it to recognize retries.
-        receipt: Option<ReceiptId>,
-        /// For a repair that counts towards the quorum of a retry: the epoch in which the coordinator has chosen the
-        /// owners. `ring_digest` is then that of this epoch.
-        repeated_in: Option<Epoch>,
+        write: Write,
     },
     /// A [`Message::Write`] for several owners in another region, which crosses the long link once. Each owner answers
     /// the coordinator itself.
@@ -156,6 +136,12 @@ pub enum Message {
 }
 
 impl Message {
+    /// The message for a write whose answer counts towards no quorum.
+    #[must_use]
+    pub fn repair(tag: Tag, write: Write) -> Self {
+        Self::Write { tag, ring_digest: RingDigest::default(), write }
+    }
+
     /// The tag that correlates a request with its answer.
     #[must_use]
     pub const fn tag(&self) -> Tag {

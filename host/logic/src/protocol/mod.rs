@@ -11,6 +11,7 @@ pub mod operation;
 pub mod error;
 pub mod request;
 pub mod answer;
+pub mod write;
 pub mod message;
 pub mod job;
 pub mod timing;

@@ -364,7 +364,7 @@ mod tests {
         ) {
             let jobs: Vec<WriteJob> = counters.iter().map(|c| {
                 let Hint { key, version, .. } = hint(3, *c, "v");
-                WriteJob { fresh: false, ..job(&key, version) }
+                job(&key, version).into_repair()
             }).collect();
             let (plain, replayed) = (Disk::default(), Disk::default());
             let mut newer = 100;

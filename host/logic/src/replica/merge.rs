@@ -191,10 +191,10 @@ fn merge_group(
             Ok(Some(record)) => {
                 let value = record.encode();
                 // The proposer of a linearizable key reads the record for its next write.
-                let to_cache = jobs[copy.first].version.trail.is_some().then(|| value.clone());
+                let to_cache = jobs[copy.first].write.version.trail.is_some().then(|| value.clone());
                 batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
-                stats.discarded.extend(repeat_n(&jobs[copy.first].key, copy.discarded).cloned());
+                stats.discarded.extend(repeat_n(&jobs[copy.first].write.key, copy.discarded).cloned());
                 stats.concurrent.extend(ConcurrentWrites::find(&jobs[copy.first], &copy.before, record.versions()));
                 let meta = copy.meta(&key, &record, &mut deltas);
                 copy.index(&key, &record, &mut batch);

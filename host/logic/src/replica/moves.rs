@@ -275,7 +275,6 @@ mod tests {
     use super::*;
     use crate::model::time::Hlc;
     use crate::port::{Read, Store};
-    use crate::protocol::job::WriteJob;
     use crate::replica::merge_writes;
     use crate::testing::{Disk, FakeResolver, LWW, PARTITION_BITS, job, version};
 
@@ -295,7 +294,7 @@ mod tests {
         assert_ne!(gone, other);
         for n in 1..=KEYS {
             let written = |name| job(&key(name, n), version(1, n, Hlc(n), None));
-            let jobs = [written("a"), written("b")].map(|job| WriteJob { durability: Durability::Os, ..job });
+            let jobs = [written("a"), written("b")].map(|job| job.with_durability(Durability::Os));
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
         disk.apply(alloc::vec![tombstones::mark(gone, crate::cluster::Watermark::default())], Durability::Os).unwrap();

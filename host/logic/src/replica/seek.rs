@@ -67,7 +67,6 @@ mod tests {
     use super::*;
     use crate::model::time::Hlc;
     use crate::port::Durability;
-    use crate::protocol::job::WriteJob;
     use crate::replica::merge_writes;
     use crate::testing::{Disk, FIRST, FakeResolver, LWW, job, key, version};
     use alloc::collections::BTreeSet;
@@ -78,7 +77,7 @@ mod tests {
         let disk = Disk::default();
         let write = |(keyspace, n): (KeyspaceId, u64)| {
             let key = Key { keyspace, ..key(&format!("key {n}")) };
-            WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), Some("v"))) }
+            job(&key, version(1, n, Hlc(n), Some("v"))).with_durability(Durability::Os)
         };
         let many = (1..2_000).map(|n| (LWW, n)).chain((1..40).map(|n| (FIRST, n)));
         assert!(

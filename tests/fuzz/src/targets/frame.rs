@@ -18,6 +18,7 @@ use mks_logic::protocol::message::{
     Message, OfferBase, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome,
 };
 use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_proto::v1::{Frame, FrameTiming};
 use prost::Message as _;
 
@@ -79,16 +80,14 @@ pub(super) fn paxos(epoch: Epoch) -> Vec<Message> {
 fn relay(tag: Tag) -> Message {
     let write = Message::Write {
         tag,
-        key: key("a"),
-        version: version(2, 3, Some(b"relayed")),
-        superseded: Context::default(),
-        fresh: false,
-        ordered: false,
-        restores: false,
         ring_digest: RingDigest(8),
-        durability: Durability::Os,
-        receipt: None,
-        repeated_in: None,
+        write: Write::new(
+            key("a"),
+            version(2, 3, Some(b"relayed")),
+            Context::default(),
+            WriteOrigin::Repair,
+            Durability::Os,
+        ),
     };
     Message::Relay { coordinator: NodeId(2), next: [NodeId(3)].into_iter().collect(), write: Box::new(write) }
 }
@@ -100,30 +99,22 @@ pub(super) fn messages() -> Vec<Message> {
     let mut messages = vec![
         Message::Write {
             tag,
-            key: key("a"),
-            version: version(2, 1, Some(b"value")),
-            superseded: sample_context(),
-            fresh: true,
-            ordered: true,
-            restores: false,
             ring_digest: RingDigest(8),
-            durability: Durability::Sync,
-            receipt: Some(ReceiptId(5)),
-            repeated_in: None,
+            write: Write {
+                receipt: Some(ReceiptId(5)),
+                ..Write::new(
+                    key("a"),
+                    version(2, 1, Some(b"value")),
+                    sample_context(),
+                    WriteOrigin::Ordered,
+                    Durability::Sync,
+                )
+            },
         },
-        Message::Write {
+        Message::repair(
             tag,
-            key: key("a"),
-            version: version(2, 2, None),
-            superseded: Context::default(),
-            fresh: false,
-            ordered: false,
-            restores: false,
-            ring_digest: RingDigest::default(),
-            durability: Durability::Os,
-            receipt: None,
-            repeated_in: None,
-        },
+            Write::new(key("a"), version(2, 2, None), Context::default(), WriteOrigin::Repair, Durability::Os),
+        ),
         relay(tag),
         Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9), epoch: Some(Epoch(3)) },
         Message::Written { tag, outcome: WriteOutcome::Stored },

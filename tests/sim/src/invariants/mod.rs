@@ -20,6 +20,7 @@ use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::{Job, WriteJob};
 use mks_logic::protocol::message::Message;
 use mks_logic::protocol::watch::Polled;
+use mks_logic::protocol::write::Write;
 use std::collections::BTreeSet;
 
 /// The result of a check. `Err` describes the violation.
@@ -212,8 +213,10 @@ pub(crate) fn of_survivors() -> Vec<Box<dyn Invariant>> {
 /// is true for a client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
-        Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
-        Effect::Disk(Job::Write(job)) => Some((&job.key, &job.version, job.fresh)),
+        Effect::Send { message: Message::Write { write: Write { key, version, origin, .. }, .. }, .. } => {
+            Some((key, version, origin.is_new()))
+        }
+        Effect::Disk(Job::Write(job)) => Some((&job.write.key, &job.write.version, job.write.origin.is_tentative())),
         _ => None,
     }
 }

@@ -51,7 +51,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("power-cuts", power_cuts, &[Bug::StaleMetadata, Bug::SameIncarnation]),
     scenario("full-disks", full_disks, &[Bug::RefusalAsAck, Bug::AckTwice]),
     scenario("unread-record", unread_record, &[Bug::NoScrub]),
-    scenario("skewed-clocks", skewed_clocks, &[Bug::NoFreshMark, Bug::OrderForgotten]),
+    scenario("skewed-clocks", skewed_clocks, &[Bug::WriteAsRepair, Bug::OrderForgotten]),
     scenario("clocks-ahead", clocks_ahead, &[Bug::NoWallClock]),
     scenario("one-clock-ahead", one_clock_ahead, &[Bug::AnyClock]),
     scenario("stale-owners", stale_owners, &[Bug::ReadQuorumShort, Bug::WrongWinner]),

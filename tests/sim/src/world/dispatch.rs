@@ -11,6 +11,7 @@ use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::Job;
 use mks_logic::protocol::message::Message;
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 impl World {
@@ -122,9 +123,14 @@ impl World {
         let mutation = self.sim.plan.mutation;
         match effect {
             Effect::Send { to, mut message } => {
-                if let Message::Write { fresh, ordered, .. } = &mut message {
-                    *fresh &= mutation != Some(Mutation::NoFreshMark);
-                    *ordered &= mutation != Some(Mutation::OrderForgotten);
+                if let Message::Write { write: Write { origin, .. }, .. } = &mut message {
+                    match (mutation, *origin) {
+                        (Some(Mutation::WriteAsRepair), WriteOrigin::Client | WriteOrigin::Ordered) => {
+                            *origin = WriteOrigin::Repair
+                        }
+                        (Some(Mutation::OrderForgotten), WriteOrigin::Ordered) => *origin = WriteOrigin::Client,
+                        _ => {}
+                    }
                 }
                 self.may_lose_proposal(id, to, &message);
                 self.answer_for_absent_owners(id, &message);
@@ -134,7 +140,7 @@ impl World {
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
             Effect::Disk(job) => {
                 if let Job::Write(write) = &job {
-                    self.sim.history.note_if_ahead(&write.key, &write.version);
+                    self.sim.history.note_if_ahead(&write.write.key, &write.write.version);
                 }
                 self.submit_job(id, job);
             }

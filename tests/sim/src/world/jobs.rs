@@ -16,6 +16,7 @@ use mks_logic::protocol::job::{
     PluginOutput, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork, WriteJob,
 };
 use mks_logic::protocol::message::WriteOutcome;
+use mks_logic::protocol::write::WriteOrigin;
 use mks_logic::replica::shadow::Replay;
 use mks_logic::replica::{self, Fsync, hint, moves, scrub};
 use std::collections::BTreeMap;
@@ -78,7 +79,9 @@ impl World {
 
     fn write_soon(&mut self, id: NodeId, mut job: WriteJob) {
         let mutation = self.sim.plan.mutation;
-        job.fresh &= mutation != Some(Mutation::NoFreshMark);
+        if mutation == Some(Mutation::WriteAsRepair) {
+            job.write.origin = WriteOrigin::Repair;
+        }
         if mutation == Some(Mutation::AckBeforeCommit) {
             self.report_done(id, 0, job.clone().done(WriteOutcome::Stored));
         }

@@ -21,6 +21,7 @@ use mks_logic::protocol::event::Input;
 use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
 use mks_logic::protocol::message::{Message, WriteOutcome};
 use mks_logic::protocol::timing::{Echo, FrameTiming};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 
 /// A simulated node retries a failed connection to a peer after the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
@@ -223,7 +224,10 @@ impl World {
         let dies =
             plan.workload == Workload::Tombstones && plan.faults.has(Fault::Kill) && self.sim.phase == Phase::Safety;
         let Frame::Message(message) = frame else { return };
-        let fresh = matches!(**message, Message::Write { fresh: true, .. });
+        let fresh = matches!(
+            **message,
+            Message::Write { write: Write { origin: WriteOrigin::Client | WriteOrigin::Ordered, .. }, .. }
+        );
         if dies && fresh && self.fault_rngs[Fault::Kill as usize].chance(DIES_PERCENT) {
             self.machine(from).dying = true;
             self.schedule_local(from, 0, ProcessEvent::Die);
@@ -266,7 +270,7 @@ impl World {
                     .collect::<Vec<_>>();
                 twice = Some((self.rng.pick(&other), message.clone()));
             }
-            (Some(Mutation::AnyEpoch), Message::Write { version, ring_digest, .. }) => {
+            (Some(Mutation::AnyEpoch), Message::Write { ring_digest, write: Write { version, .. }, .. }) => {
                 let state = &self.sim.machine(to).state;
                 version.epoch = version.epoch.max(state.epoch);
                 *ring_digest = state.ring_digest();
@@ -301,7 +305,7 @@ impl World {
                     }
                 }
             }
-            (Some(Mutation::WriteWithoutContext), Message::Write { superseded, .. }) => {
+            (Some(Mutation::WriteWithoutContext), Message::Write { write: Write { superseded, .. }, .. }) => {
                 *superseded = Context::default()
             }
             _ => {}

@@ -16,6 +16,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
 use mks_logic::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Outcome, Purge, WriteJob};
 use mks_logic::protocol::message::Message;
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_logic::replica::purge;
 use std::cmp::Reverse;
 
@@ -121,30 +122,24 @@ impl World {
     /// Injects the bug [`Mutation::ClosedTaken`]: stores a repair write that arrives very late. A correct node rejects
     /// it, because the key may have been deleted since and the tombstone already purged.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
-        let Message::Write { key, version, superseded, fresh: false, durability, .. } = message else { return };
+        let Message::Write {
+            write: Write { key, version, superseded, origin: WriteOrigin::Repair, durability, .. },
+            ..
+        } = message
+        else {
+            return;
+        };
         let state = &self.sim.machine(id).state;
         let Some(keyspace) = state.keyspaces.get(&key.keyspace) else { return };
         let owns = state.holds(id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace));
         if self.sim.plan.mutation != Some(Mutation::ClosedTaken) || !owns || version.epoch > state.closed().epoch {
             return;
         }
-        let job = WriteJob {
-            job: JobId(u64::MAX),
-            key: key.clone(),
-            version: version.clone(),
-            superseded: superseded.clone(),
-            allocate_dot: None,
-            fresh: false,
-            durability: *durability,
-            policy: keyspace.policy(),
-            replaces: false,
-            restores: false,
-            required_dots: Vec::new(),
-            needs_original: false,
-            base_ballot: None,
-            apply: None,
-            receipt: None,
-        };
+        let job = WriteJob::new(
+            JobId(u64::MAX),
+            Write::new(key.clone(), version.clone(), superseded.clone(), WriteOrigin::Repair, *durability),
+            keyspace.policy(),
+        );
         self.machine(id).waiting.push(job);
         self.commit_soon(id);
     }

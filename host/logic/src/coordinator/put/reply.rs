@@ -1,6 +1,8 @@
 //! Builds the client's reply to a write: its answer, or the error that says what may have been stored.
 
+use super::ExpectedAnswer;
 use super::WriteOp;
+use crate::model::version::Version;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::message::Refused;
@@ -11,36 +13,23 @@ use alloc::vec::Vec;
 impl WriteOp {
     pub(super) fn answer(&self) -> Answer {
         let context = (self.policy.causal && !self.policy.typed()).then(|| {
-            let mut context = self.superseded.clone();
-            context.add(self.version.dot);
+            let mut context = self.write.superseded.clone();
+            context.add(self.write.version.dot);
             context
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
-        // A retry has found that the value was deleted after the operation.
-        if self.has_question && self.version.is_tombstone() {
-            return Answer::Viewed { answer: None, revision: None, expires_ms: 0 };
-        }
-        if self.is_typed_touch && self.version.is_tombstone() {
-            return Answer::Found { versions: Vec::new(), context: None, latest: self.version.written };
-        }
-        if self.is_operation {
-            return Answer::Applied {
-                written: self.version.written,
-                revision: None,
-                acks,
-                hints,
-                reply: self.plugin_reply.clone(),
-                answer: self.plugin_answer.clone(),
-                expires_ms: self.version.expires_ms,
-            };
-        }
-        Answer::Written {
-            written: self.version.written,
-            revision: None,
-            acks,
-            hints,
-            context,
-            is_overruled: self.is_overruled,
+        let Version { written, expires_ms, .. } = self.write.version;
+        match (self.expected, self.write.version.is_tombstone()) {
+            // A retry has found that the value was deleted after the operation.
+            (ExpectedAnswer::AppliedAndViewed, true) => Answer::Viewed { answer: None, revision: None, expires_ms: 0 },
+            (ExpectedAnswer::Touched, true) => Answer::Found { versions: Vec::new(), context: None, latest: written },
+            (ExpectedAnswer::Applied | ExpectedAnswer::AppliedAndViewed, _) => {
+                let (reply, answer) = (self.plugin_reply.clone(), self.plugin_answer.clone());
+                Answer::Applied { written, revision: None, acks, hints, reply, answer, expires_ms }
+            }
+            (ExpectedAnswer::Written | ExpectedAnswer::Touched, _) => {
+                Answer::Written { written, revision: None, acks, hints, context, is_overruled: self.is_overruled }
+            }
         }
     }
 

@@ -2,8 +2,11 @@
 
 use super::*;
 use crate::cluster::Owners;
+use crate::model::context::Context;
+use crate::model::id::Key;
 use crate::model::id::{Dot, KeyspaceId};
 use crate::model::version::Lineage;
+use crate::port::Durability;
 use crate::port::{ResolverHash, Role};
 use crate::protocol::answer::Answer;
 
@@ -28,7 +31,13 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
         trail: None,
     };
     let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver, erases: false };
-    WriteOp::new(key, (version, Context::default()), replicas, Durability::Sync, policy)
+    let request = Request::new(Operation::Delete { key: key.clone() });
+    WriteOp::new(
+        Write::new(key, version, Context::default(), WriteOrigin::Client, Durability::Sync),
+        &request,
+        replicas,
+        policy,
+    )
 }
 
 #[test]
@@ -57,7 +66,7 @@ fn a_stale_timestamp_is_not_an_acknowledgement() {
     op.answered(NodeId(1), &WriteOutcome::Stored);
     let stale = WriteOutcome::StaleTimestamp { latest: Hlc(50) };
     assert_eq!(op.answered(NodeId(2), &stale), WriteStep::Retimestamp { above: Hlc(50) });
-    let version = Version { written: Hlc(51), ..op.version.clone() };
+    let version = Version { written: Hlc(51), ..op.write.version.clone() };
     op.restart(version, three());
     assert_eq!(op.unanswered().count(), 3, "acks of the first attempt do not count for the second");
 }
@@ -271,7 +280,7 @@ fn only_owners_that_know_the_latest_delete_count_and_the_others_get_the_put_agai
     assert_eq!(op.take_uninformed()[..], [NodeId(1)]);
     assert!(op.is_ordered(), "a majority has accepted the timestamp");
     assert_eq!(op.answered(NodeId(3), &WriteOutcome::Stored), WriteStep::Wait);
-    assert_eq!((&op.take_uninformed()[..], op.version.lineage.cutoff), (&[NodeId(3)][..], Hlc(5)));
+    assert_eq!((&op.take_uninformed()[..], op.write.version.lineage.cutoff), (&[NodeId(3)][..], Hlc(5)));
     assert!(matches!(op.answered(NodeId(1), &informed), WriteStep::Done(Ok(_))));
 }
 

@@ -48,7 +48,7 @@ fn write(name: u64, node: u64, at: u64, epoch: u64) -> WriteJob {
         policy = formed(1, (1, 1, 1)).keyspaces[&FIRST].policy();
     }
     let durability = if at.is_multiple_of(2) { Durability::Sync } else { Durability::Os };
-    WriteJob { fresh: false, durability, policy, ..job(&key, version) }
+    WriteJob { policy, ..job(&key, version).into_repair().with_durability(durability) }
 }
 
 #[derive(Clone, Debug)]
@@ -244,7 +244,7 @@ fn a_range_can_exclude_keyspaces_with_fewer_replicas() {
 fn a_write_to_an_unknown_keyspace_is_refused() {
     let disk = Disk::default();
     let mut stranger = job(&key("a"), version(1, 1, Hlc(1), Some("v")));
-    stranger.key.keyspace = KeyspaceId(77);
+    stranger.write.key.keyspace = KeyspaceId(77);
     let (outcomes, stats) = merge_writes(disk.ports(&FakeResolver::Work), &[stranger]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::UnknownKeyspace)]);
     assert_eq!(stats.written, 0);

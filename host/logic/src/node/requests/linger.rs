@@ -140,12 +140,12 @@ impl Node {
         // out may still have been stored.
         let unacked = op.holders() == 0 && ending != Ending::Deadline;
         // The hint of a repeated version would be in an epoch that this node has already drained.
-        if unacked || op.lacks_dot() || op.repeated_in.is_some() || op.owners_needing_hints().next().is_none() {
+        if unacked || op.lacks_dot() || op.write.is_repeat() || op.owners_needing_hints().next().is_none() {
             return;
         }
-        let key = op.key.clone();
-        let version = op.version.clone();
-        let superseded = op.superseded.clone();
+        let key = op.write.key.clone();
+        let version = op.write.version.clone();
+        let superseded = op.write.superseded.clone();
         // If this node is an owner and its local write is still pending, it needs no hint. The local write will still
         // complete.
         let still = op.unanswered().any(|o| o == self.view.me);

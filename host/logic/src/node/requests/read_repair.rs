@@ -4,16 +4,17 @@
 //! Repairs are also skipped if too many are in flight.
 
 use super::linger::Ending;
-use crate::cluster::{Keyspace, RingDigest};
+use crate::cluster::Keyspace;
 use crate::coordinator::get::Repair;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::MonoUs;
 use crate::node::shared::jobs::JobFor;
 use crate::node::shared::stats::Cause;
-use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Node, Op, OpKind, Step};
 use crate::port::Durability;
+use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Message, Tag};
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -100,30 +101,12 @@ impl Node {
                 let tag = self.next_tag();
                 let bytes = version.value_bytes();
                 self.repairs.sent(tag, bytes, step.now.mono_us + self.view.limits.repair_after_ms * 1_000);
-                let key = key.clone();
-                let superseded = superseded.clone();
-                let fresh = false;
-                let durability = Durability::Os;
+                let write = Write::new(key.clone(), version, superseded.clone(), WriteOrigin::Repair, Durability::Os);
                 if owner == self.view.me {
-                    let write = OwnerWrite::plain(key, version, superseded, fresh, durability);
-                    self.write_local(step, JobFor::Own(tag), write, policy);
+                    let job = WriteJob::new(self.new_job(JobFor::Own(tag)), write, policy);
+                    self.write_local(step, job);
                 } else {
-                    let ordered = false;
-                    let ring_digest = RingDigest::default();
-                    let message = Message::Write {
-                        tag,
-                        key,
-                        version,
-                        superseded,
-                        fresh,
-                        ordered,
-                        restores: false,
-                        ring_digest,
-                        durability,
-                        receipt: None,
-                        repeated_in: None,
-                    };
-                    self.send(step, owner, message);
+                    self.send(step, owner, Message::repair(tag, write));
                 }
             }
         }

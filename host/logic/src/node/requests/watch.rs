@@ -20,16 +20,17 @@ use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::node::shared::jobs::JobFor;
-use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Durability, Policy};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
+use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use crate::protocol::page::{Listing, Span};
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, Since};
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -259,16 +260,17 @@ impl Node {
             }
             let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
             op.writes += 1;
-            let mut write =
-                OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
+            let write =
+                Write::new(key.clone(), (*version).clone(), Context::default(), WriteOrigin::Repair, Durability::Os);
+            let mut job = WriteJob::new(self.new_job(JobFor::Watch(tag)), write, policy);
             // Only the last of these writes deletes the superseded versions, because they must stay until all new
             // versions are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
-                write.superseded = merged.superseded().clone();
-                write.required_dots = required_dots.clone();
+                job.write.superseded = merged.superseded().clone();
+                job.required_dots = required_dots.clone();
             }
             required_dots.push(version.dot);
-            self.write_local(step, JobFor::Watch(tag), write, policy);
+            self.write_local(step, job);
         }
     }
 

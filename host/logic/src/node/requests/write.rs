@@ -7,7 +7,7 @@ mod remote;
 mod retries;
 
 use super::dedup::{DedupResult, Retried};
-use crate::cluster::{Feature, Keyspace, Nodes, RingDigest};
+use crate::cluster::{Feature, Keyspace, Nodes};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{Seen, fingerprint, touch_fingerprint};
@@ -22,14 +22,15 @@ use crate::model::version::{Lineage, Version, value_digest};
 use crate::node::shared::clocks::CheckedTime;
 use crate::node::shared::context::context;
 use crate::node::shared::jobs::JobFor;
-use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolverHash};
 use crate::protocol::error::OpError;
+use crate::protocol::job::WriteJob;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -107,35 +108,6 @@ pub(super) fn keeps_expiry(request: &Request, keyspace: &Keyspace) -> bool {
     request.keeps_ttl || !has_lifetime && matches!(request.operation, Operation::Apply { .. })
 }
 
-/// What an owner must store for `op`.
-fn owner_write(op: &WriteOp, fresh: bool) -> OwnerWrite {
-    let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, op.durability);
-    let receipt = op.receipt.map(|(id, _)| id);
-    let write =
-        OwnerWrite { apply: op.apply.clone(), receipt, ordered: op.is_ordered(), restores: op.restores, ..plain };
-    match op.repeated_in {
-        Some(epoch) => OwnerWrite { fresh: false, receipt: None, repeated_in: fresh.then_some(epoch), ..write },
-        None => write,
-    }
-}
-
-fn write_message(tag: Tag, write: OwnerWrite, ring_digest: RingDigest) -> Message {
-    let OwnerWrite { key, version, superseded, fresh, ordered, restores, durability, receipt, repeated_in, .. } = write;
-    Message::Write {
-        tag,
-        key,
-        version,
-        superseded,
-        fresh,
-        ordered,
-        restores,
-        ring_digest,
-        durability,
-        receipt,
-        repeated_in,
-    }
-}
-
 impl Node {
     /// Starts a put, or a delete if there is no value. If it may be a retry in a causal keyspace, first asks the owners
     /// whether they have stored it.
@@ -202,8 +174,9 @@ impl Node {
             self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
         let restored_dot = request.restored_dot().filter(|_| policy.causal && !policy.typed());
         version.dot = restored_dot.unwrap_or(version.dot);
-        let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
-        op.restores = request.origin.restores();
+        let (origin, restores) = (WriteOrigin::Client, request.origin.restores());
+        let write = Write { key: key.clone(), version, superseded, origin, durability, receipt, restores };
+        let mut op = Box::new(WriteOp::new(write, request, replicas, policy));
         if let Some(after) = request.backdated_after {
             self.backdate(&mut op, after)?;
         }
@@ -211,14 +184,9 @@ impl Node {
             let at = self.timestamp(step.now, original.touched_at().unwrap_or_default());
             op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
         }
-        op.sloppy = request.sloppy;
-        op.options = QuorumOptions::of(request);
         op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
-        op.receipt = receipt.map(|id| (id, dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim)));
+        op.claim = dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim);
         op.began = began;
-        op.is_operation = matches!(request.operation, Operation::Apply { .. });
-        op.has_question = request.question.is_some();
-        op.is_typed_touch = policy.typed() && matches!(request.operation, Operation::Touch { .. });
         if let Some(stored) = known.filter(|_| !policy.typed()).and_then(|(_, record)| record.versions().first()) {
             self.continue_stored(step.now, &mut op, stored)?;
         }
@@ -287,10 +255,10 @@ impl Node {
     /// # Errors
     /// [`OpError::ConditionFailed`] if tombstone GC may have purged a later delete of the key.
     fn backdate(&self, op: &mut WriteOp, after: Hlc) -> Result<(), OpError> {
-        if after < self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&op.key).1) {
+        if after < self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&op.write.key).1) {
             return Err(OpError::ConditionFailed { current: None });
         }
-        op.resume(op.version.clone().backdated(&op.key, after), true);
+        op.resume(op.write.version.clone().backdated(&op.write.key, after), true);
         Ok(())
     }
 
@@ -312,7 +280,7 @@ impl Node {
     /// nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
-        op.ring_digest = self.view.ring_digests.of(op.repeated_in.unwrap_or(op.version.epoch));
+        op.ring_digest = self.view.ring_digests.of(op.write.quorum_epoch().unwrap_or_else(impossible));
         if op.is_sloppy() {
             self.ops.hedges.insert((step.now.mono_us + self.view.limits.fallback_after_ms * 1_000, tag));
         }
@@ -348,18 +316,18 @@ impl Node {
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let me = self.view.me;
-        let own_refusal = self.store_refusal(self.view.place_of(&op.key));
+        let own_refusal = self.store_refusal(self.view.place_of(&op.write.key));
         let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
         // Since the first attempt, the epoch may have advanced, and this node may have lost the key.
-        let is_resent = only.is_some() || op.repeated_in.is_some();
+        let is_resent = only.is_some() || op.write.is_repeat();
         let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
             }
-            let allowed = |(id, claim)| self.claims.allows(id, claim);
-            if !op.is_already_applied() && !op.receipt.is_none_or(allowed) {
+            let allowed = |id| self.claims.allows(id, op.claim);
+            if !op.is_already_applied() && !op.write.receipt.is_none_or(allowed) {
                 return self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
             if own_refusal.is_none() {
@@ -371,26 +339,27 @@ impl Node {
         };
         let policy = op.policy;
         let ring_digest = op.ring_digest;
-        // After the client has its reply, send the write as a repair, so that owners with a newer version don't refuse
-        // it. That refusal only serves to order a write after those already acknowledged.
-        let fresh = *waiter != Waiter::Replied;
-        let write = owner_write(op, fresh);
         let is_due = |owner: &NodeId| only.is_none_or(|only| only == *owner);
-        let owners: Nodes = if fresh {
-            op.awaited().filter(|owner| is_due(owner) && !op.deferred_owners().contains(owner)).collect()
+        let (write, owners): (Write, Nodes) = if *waiter == Waiter::Replied {
+            (op.as_repair(), op.unanswered().filter(is_due).collect())
         } else {
-            op.unanswered().filter(is_due).collect()
+            (
+                op.for_owner(),
+                op.awaited().filter(|owner| is_due(owner) && !op.deferred_owners().contains(owner)).collect(),
+            )
         };
+        let mut apply = op.apply.clone();
         let mut refusal = None;
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
             if owner != me {
-                self.send(step, owner, write_message(tag, write, ring_digest));
+                self.send(step, owner, Message::Write { tag, ring_digest, write });
             } else if own_refusal.is_some() {
                 refusal = own_refusal.map(WriteOutcome::Refused);
             } else if is_resent && let Err(outcome) = self.admit_write(step, me, &write) {
                 refusal = Some(outcome);
             } else {
-                self.write_local(step, JobFor::Own(tag), write, policy);
+                let job = WriteJob::new(self.new_job(JobFor::Own(tag)), write, policy);
+                self.write_local(step, WriteJob { apply: apply.take(), ..job });
             }
         }
         // Count the local store's refusal only after sending to the peers. Otherwise it could end the operation before
@@ -470,11 +439,11 @@ impl Node {
     /// and a new dot would bring the value back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        if op.version.is_backdated() {
+        if op.write.version.is_backdated() {
             // With a later timestamp, it could replace a client's write.
             return self.finish(step, tag, Err(op.timed_out()));
         }
-        let replicas = self.replica_set(step.now.mono_us, &op.key, op.sloppy, op.options);
+        let replicas = self.replica_set(step.now.mono_us, &op.write.key, op.sloppy, op.options);
         // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.counted().contains(&self.view.me);
         let replicas = match replicas {
@@ -492,20 +461,20 @@ impl Node {
         };
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         let OpKind::Write { op, .. } = &mut taken.kind else { return impossible() };
-        if op.repeated_in.is_some() {
-            op.repeated_in = Some(self.view.state.epoch);
-            op.restart(op.version.clone(), replicas);
-        } else if op.version.is_touched() {
+        if op.write.is_repeat() {
+            op.write.origin = WriteOrigin::Repeat { epoch: self.view.state.epoch };
+            op.restart(op.write.version.clone(), replicas);
+        } else if op.write.version.is_touched() {
             // With a later timestamp, a touch could bring back a replaced value.
-            op.restart(op.version.clone().resent_in(&op.key, self.view.state.epoch), replicas);
+            op.restart(op.write.version.clone().resent_in(&op.write.key, self.view.state.epoch), replicas);
         } else {
-            let Version { value, expires_ms, .. } = op.version.clone();
+            let Version { value, expires_ms, .. } = op.write.version.clone();
             // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of
             // this node's clock.
-            let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
+            let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.write.version.written));
             if op.policy.causal {
-                version.dot = op.version.dot;
-                version.lineage = op.version.lineage;
+                version.dot = op.write.version.dot;
+                version.lineage = op.write.version.lineage;
             }
             op.restart(version, replicas);
         }

@@ -13,6 +13,7 @@ use crate::protocol::job::Outcome;
 use crate::protocol::message::{ReadOutcome, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
+use crate::protocol::write::WriteOrigin;
 use crate::replica::scrub::StoredScrub;
 use crate::testing::{FIRST, TALLIES, done, formed, key, owners, version};
 use bytes::Bytes;
@@ -231,7 +232,7 @@ fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     assert_eq!(reply(&solo.store_local(&asked)), None);
     assert_eq!(solo.written(N2, tag(&asked), WriteOutcome::Stored), []);
     assert_eq!(acks(reply(&solo.written(N3, tag(&asked), WriteOutcome::Stored))), 2);
-    assert_eq!(solo.receive(N2, write_of(&key("k"), version(2, 1, timestamp(0), Some("v")), true)), []);
+    assert_eq!(solo.receive(N2, write_of(&key("k"), version(2, 1, timestamp(0), Some("v")), WriteOrigin::Client)), []);
 }
 
 #[test]

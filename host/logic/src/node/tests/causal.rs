@@ -11,6 +11,7 @@ use crate::protocol::job::{HintJob, HintWork, Job, Outcome};
 use crate::protocol::message::{Message, Refused, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
+use crate::protocol::write::Write;
 use crate::testing::allocated;
 use crate::testing::{CARTS, done, formed, key, non_owner, owners};
 use bytes::Bytes;
@@ -49,7 +50,7 @@ fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Ef
 /// Extracts the writes that the node sent to peers: receiver, dot counter and superseded dots.
 fn writes(effects: &[Effect]) -> Vec<(NodeId, u64, Context)> {
     let write = |(to, message)| match message {
-        Message::Write { version, superseded, .. } => Some((to, version.dot.counter, superseded)),
+        Message::Write { write: Write { version, superseded, .. }, .. } => Some((to, version.dot.counter, superseded)),
         _ => None,
     };
     sends(effects).into_iter().filter_map(write).collect()
@@ -60,7 +61,9 @@ fn a_write_is_replicated_only_after_the_local_store_allocates_its_dot() {
     let mut solo = solo();
     let out = solo.submit(Request { context: Some(seen()), ..put("v") });
     assert!(sends(&out).is_empty(), "{out:?}");
-    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.allocate_dot.is_some() && job.superseded == seen()));
+    assert!(
+        matches!(&out[0], Effect::Disk(Job::Write(job)) if job.allocate_dot.is_some() && job.write.superseded == seen())
+    );
     let out = allocate_dot(&mut solo, &out, 40);
     assert_eq!(writes(&out), [(N2, 40, seen()), (N3, 40, seen())]);
     let out = solo.written(N3, tag(&out), WriteOutcome::Stored);
@@ -215,7 +218,7 @@ fn each_item_of_a_batch_has_its_own_context() {
     let items = vec![item("a", Some(seen())), item("b", None)];
     let out = solo.submit(Request::new(Operation::Batch { items }));
     let job = |effect: &Effect| match effect {
-        Effect::Disk(Job::Write(job)) => Some((job.superseded.clone(), job.allocate_dot)),
+        Effect::Disk(Job::Write(job)) => Some((job.write.superseded.clone(), job.allocate_dot)),
         _ => None,
     };
     let jobs: Vec<_> = out.iter().filter_map(job).collect();

@@ -9,6 +9,7 @@ use crate::protocol::job::Job;
 use crate::protocol::message::{Message, Refused, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::WriteOrigin;
 use crate::testing::{formed, key, version};
 use bytes::Bytes;
 
@@ -35,7 +36,7 @@ fn ahead(solo: &mut Solo, peer: NodeId, by_ms: u64) {
 /// Sends a client's write from node 2 with a timestamp `ahead_ms` in the future. Returns the refusal, if any.
 fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome> {
     let version = version(2, 1, Hlc::from_ms(solo.now.wall_ms + ahead_ms), Some("v"));
-    let mut message = write_of(&key("k"), version, true);
+    let mut message = write_of(&key("k"), version, WriteOrigin::Client);
     if let Message::Write { ring_digest, .. } = &mut message {
         *ring_digest = solo.node.view.state.ring_digest();
     }

@@ -12,6 +12,7 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::testing::{FakeResolver, done, formed, key, non_owner, owners, version};
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
@@ -110,7 +111,13 @@ fn a_request_is_forwarded_at_most_once() {
     let out = lost.receive(owner.node.view.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
     assert_eq!(asked, owners(&state, &key("k")));
-    assert!(sends(&out).iter().all(|(_, message)| matches!(message, Message::Write { fresh: true, .. })), "{out:?}");
+    assert!(
+        sends(&out).iter().all(|(_, message)| matches!(
+            message,
+            Message::Write { write: Write { origin: WriteOrigin::Client | WriteOrigin::Ordered, .. }, .. }
+        )),
+        "{out:?}"
+    );
     assert!(solo.is_idle());
 }
 

@@ -126,7 +126,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     };
     let apply = job.apply.as_ref().unwrap();
     assert_eq!(
-        (&apply.action, &apply.seen[..], job.superseded.covers(dot)),
+        (&apply.action, &apply.seen[..], job.write.superseded.covers(dot)),
         (&ApplyAction::Rewrite(dot), theirs.versions(), true)
     );
     let outcome = crate::testing::applied(job, 50, "3/1/40 a", theirs.context());
@@ -359,7 +359,10 @@ fn a_first_attempt_after_a_pause_does_not_wait_for_a_removed_member() {
     let Some((_, Message::Dedup { tag, claim: Hlc::ZERO, .. })) = sends(&out).pop() else { panic!("{out:?}") };
     solo.feed(done(own_write(&out).0, Outcome::Written(none())));
     let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
-    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(job)) if job.fresh)), "{out:?}");
+    assert!(
+        out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(job)) if job.write.origin.is_tentative())),
+        "{out:?}"
+    );
 }
 
 /// The states before and after a move has begun that gives [`tally`] a second copy.

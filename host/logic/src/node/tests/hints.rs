@@ -11,6 +11,7 @@ use crate::protocol::job::{HintWork, Job, Outcome};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica::hint;
 use crate::testing::{Disk, PARTITION_BITS, done, formed, key};
 use bytes::Bytes;
@@ -94,8 +95,8 @@ impl Fixture {
 /// Extracts the hints that the node sent to node 3.
 fn hinted(effects: &[Effect]) -> Vec<(Tag, Version)> {
     let hint = |(to, message)| match message {
-        Message::Write { tag, version, fresh, durability, .. } => {
-            assert_eq!((to, fresh, durability), (N3, false, Durability::Sync));
+        Message::Write { tag, write: Write { version, origin, durability, .. }, .. } => {
+            assert_eq!((to, origin, durability), (N3, WriteOrigin::Repair, Durability::Sync));
             (tag, version)
         }
         other => panic!("{other:?}"),
@@ -187,7 +188,11 @@ fn a_write_that_an_owner_finds_stale_after_the_reply_is_resent_as_a_repair() {
         let mut fixture = Fixture::new(Limits::default());
         let (tag, _) = fixture.put("v");
         let out = fixture.solo.written(N3, tag, refusal);
-        let [(N3, Message::Write { fresh: false, tag: again, .. })] = sends(&out)[..] else { panic!("{out:?}") };
+        let [(N3, Message::Write { tag: again, write: Write { origin: WriteOrigin::Repair, .. }, .. })] =
+            sends(&out)[..]
+        else {
+            panic!("{out:?}")
+        };
         fixture.answer(again, STORED);
         assert_eq!((fixture.pending(), fixture.solo.is_quiet()), (0, true));
     }

@@ -10,7 +10,6 @@ use crate::node::test_cluster::TestCluster;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Input, Ticket};
-use crate::protocol::job::WriteJob;
 use crate::protocol::message::Message;
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -66,7 +65,7 @@ fn deliver_only(cluster: &mut TestCluster, passes: impl Fn(&Message) -> bool) {
 /// Stores a write of the previous epoch that has reached only one owner.
 fn store_only_on(cluster: &TestCluster, id: u64, version: Version) {
     let epoch = Epoch(cluster.state.epoch.0 - 1);
-    let write = WriteJob { fresh: false, ..job(&key("k"), Version { epoch, ..version }) };
+    let write = job(&key("k"), Version { epoch, ..version }).into_repair();
     assert!(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &[write]).0[0].is_stored());
 }
 

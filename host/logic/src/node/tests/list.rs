@@ -41,7 +41,7 @@ pub(super) fn write(cluster: &TestCluster, nodes: &[u64], key: &Key, (at, value)
         _ => (policy.resolver, false, Role::Resolver),
     };
     for node in nodes {
-        let jobs = [WriteJob { fresh: false, policy, ..plain.clone() }];
+        let jobs = [WriteJob { policy, ..plain.clone().into_repair() }];
         assert_eq!(merge_writes(cluster.disk(*node).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     }
 }

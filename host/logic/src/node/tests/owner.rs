@@ -9,6 +9,7 @@ use crate::model::version::Version;
 use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::{Checked, Job, JobId, Outcome, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use crate::protocol::write::WriteOrigin;
 use crate::testing::{PARTITION_BITS, done, formed, key, non_owner, version};
 
 const N2: NodeId = NodeId(2);
@@ -18,7 +19,7 @@ fn read_of(key: &Key, epoch: Epoch) -> Message {
     Message::Read { tag: Tag(78), key: key.clone(), epoch, ring_digest, want: Want::Digest }
 }
 
-fn fresh(written_ms: u64) -> Version {
+fn recent(written_ms: u64) -> Version {
     version(2, 1, timestamp(written_ms), Some("v"))
 }
 
@@ -43,7 +44,7 @@ fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
 #[test]
 fn a_write_is_acknowledged_after_the_store_has_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
-    let out = solo.receive(N2, write_of(&key("k"), fresh(0), true));
+    let out = solo.receive(N2, write_of(&key("k"), recent(0), WriteOrigin::Client));
     let [Effect::Disk(Job::Write(job))] = &out[..] else { panic!("{out:?}") };
     let out = solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert_eq!(outcome(&out), WriteOutcome::Stored);
@@ -55,8 +56,8 @@ fn a_write_is_acknowledged_after_the_store_has_it() {
 fn an_early_message_waits_for_its_epoch() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let early = Version { epoch: Epoch(3), ..fresh(0) };
-    assert_eq!(solo.receive(N2, write_of(&key("k"), early, true)), []);
+    let early = Version { epoch: Epoch(3), ..recent(0) };
+    assert_eq!(solo.receive(N2, write_of(&key("k"), early, WriteOrigin::Client)), []);
     assert_eq!(solo.receive(N2, read_of(&key("k"), Epoch(2))), []);
     state.epoch = Epoch(2);
     assert!(matches!(solo.set_state(&state)[..], [Effect::Disk(Job::Read(_))]));
@@ -69,25 +70,28 @@ fn an_early_message_waits_for_its_epoch() {
 fn early_messages_are_bounded() {
     let limits = Limits { early_messages_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let early = || Version { epoch: Epoch(3), ..fresh(0) };
-    assert_eq!(solo.receive(N2, write_of(&key("k"), early(), true)), []);
-    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), early(), true))), refused(Refused::Busy));
+    let early = || Version { epoch: Epoch(3), ..recent(0) };
+    assert_eq!(solo.receive(N2, write_of(&key("k"), early(), WriteOrigin::Client)), []);
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), early(), WriteOrigin::Client))), refused(Refused::Busy));
     let out = solo.receive(N2, read_of(&key("k"), Epoch(3)));
     let busy = ReadOutcome::Refused(Refused::Busy);
     assert_eq!(sends(&out), [(N2, Message::Found { tag: Tag(78), outcome: busy })]);
 }
 
 #[test]
-fn a_fresh_write_may_be_one_epoch_old_but_not_two() {
+fn a_new_write_may_be_one_epoch_old_but_not_two() {
     let mut state = formed(3, (3, 2, 2));
     state.epoch = Epoch(5);
     let mut solo = Solo::member(1, &state);
-    let of = |epoch| Version { epoch: Epoch(epoch), ..fresh(0) };
-    assert!(matches!(solo.receive(N2, write_of(&key("k"), of(4), true))[..], [Effect::Disk(Job::Write(_))]));
+    let of = |epoch| Version { epoch: Epoch(epoch), ..recent(0) };
+    assert!(matches!(
+        solo.receive(N2, write_of(&key("k"), of(4), WriteOrigin::Client))[..],
+        [Effect::Disk(Job::Write(_))]
+    ));
     let stale = WriteOutcome::StaleEpoch { current: Epoch(5) };
-    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), of(3), true))), stale);
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), of(3), WriteOrigin::Client))), stale);
     assert!(
-        matches!(solo.receive(N2, write_of(&key("k"), of(3), false))[..], [Effect::Disk(Job::Write(_))]),
+        matches!(solo.receive(N2, write_of(&key("k"), of(3), WriteOrigin::Repair))[..], [Effect::Disk(Job::Write(_))]),
         "a repair may be older"
     );
 }
@@ -130,12 +134,19 @@ fn writes_for_other_owners_and_invalid_writes_are_refused() {
     let state = formed(4, (3, 2, 2));
     let away = ["a", "b", "c", "d", "e", "f"].map(key).into_iter().find(|k| non_owner(&state, k).0 == 1).unwrap();
     let mut solo = Solo::member(1, &state);
-    assert_eq!(outcome(&solo.receive(N2, write_of(&away, fresh(0), true))), refused(Refused::NotOwner));
+    assert_eq!(outcome(&solo.receive(N2, write_of(&away, recent(0), WriteOrigin::Client))), refused(Refused::NotOwner));
     let unknown = Key { keyspace: KeyspaceId(9), ..key("k") };
-    assert_eq!(outcome(&solo.receive(N2, write_of(&unknown, fresh(0), true))), refused(Refused::UnknownKeyspace));
+    assert_eq!(
+        outcome(&solo.receive(N2, write_of(&unknown, recent(0), WriteOrigin::Client))),
+        refused(Refused::UnknownKeyspace)
+    );
     let long = Key { sort_key: vec![0; 5_000].into(), ..key("k") };
-    assert_eq!(outcome(&solo.receive(N2, write_of(&long, fresh(0), true))), refused(Refused::Damaged));
-    assert_eq!(solo.receive(NodeId(99), write_of(&key("k"), fresh(0), true)), [], "a non-member gets no answer");
+    assert_eq!(outcome(&solo.receive(N2, write_of(&long, recent(0), WriteOrigin::Client))), refused(Refused::Damaged));
+    assert_eq!(
+        solo.receive(NodeId(99), write_of(&key("k"), recent(0), WriteOrigin::Client)),
+        [],
+        "a non-member gets no answer"
+    );
     assert_eq!(solo.node.stats().invalid_messages, 2);
 }
 
@@ -144,8 +155,8 @@ fn queued_large_values_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 20_000, ..Limits::default() };
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::bounded(1, &state, limits);
-    let large = |epoch| Version { epoch: Epoch(epoch), value: Some(vec![0; 10_000].into()), ..fresh(0) };
-    let write = |solo: &mut Solo, epoch| solo.receive(N2, write_of(&key("k"), large(epoch), true));
+    let large = |epoch| Version { epoch: Epoch(epoch), value: Some(vec![0; 10_000].into()), ..recent(0) };
+    let write = |solo: &mut Solo, epoch| solo.receive(N2, write_of(&key("k"), large(epoch), WriteOrigin::Client));
     let jobs: Vec<_> = (0..2).flat_map(|_| write(&mut solo, 1)).collect();
     assert_eq!(outcome(&write(&mut solo, 1)), refused(Refused::Busy), "they wait for the disk");
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
@@ -164,8 +175,8 @@ fn queued_large_values_are_bounded_in_bytes() {
 fn an_owner_with_a_full_disk_queue_answers_busy() {
     let limits = Limits { disk_jobs_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    solo.receive(N2, write_of(&key("k"), fresh(0), true));
-    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
+    solo.receive(N2, write_of(&key("k"), recent(0), WriteOrigin::Client));
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), recent(0), WriteOrigin::Client))), refused(Refused::Busy));
 }
 
 /// Tests that scrub never replaces a damaged record with an empty answer from a new owner. A new owner answers "no

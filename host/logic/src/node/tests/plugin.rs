@@ -13,6 +13,7 @@ use crate::protocol::job::{ApplyAction, Job, Outcome, PluginInput, PluginOutput,
 use crate::protocol::message::{Message, ReadOutcome, Refused, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::Write;
 use crate::testing::{TALLIES, done, formed, key, version};
 use bytes::Bytes;
 
@@ -58,7 +59,9 @@ fn applied(effects: &[Effect]) -> WriteOutcome {
 
 fn writes(effects: &[Effect]) -> Vec<(NodeId, Bytes, Context)> {
     let write = |(to, message)| match message {
-        Message::Write { version, superseded, .. } => Some((to, version.value.unwrap(), superseded)),
+        Message::Write { write: Write { version, superseded, .. }, .. } => {
+            Some((to, version.value.unwrap(), superseded))
+        }
         _ => None,
     };
     sends(effects).into_iter().filter_map(write).collect()
@@ -73,7 +76,7 @@ fn an_operation_starts_from_a_quorum_read_and_its_result_is_replicated() {
         panic!("{out:?}")
     };
     assert_eq!(
-        (job.superseded.clone(), job.apply.as_ref().unwrap().seen.clone()),
+        (job.write.superseded.clone(), job.apply.as_ref().unwrap().seen.clone()),
         (theirs().context(), theirs().into_versions())
     );
     assert!(writes(&out).is_empty(), "no replication before the local store has applied it");

@@ -12,6 +12,7 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, Want, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::testing::{done, formed, key, version};
 
 const N2: NodeId = NodeId(2);
@@ -44,7 +45,11 @@ fn digest(version: Version) -> ReadOutcome {
 /// Extracts the read repairs that the node sent: receiver, tag and version.
 fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     let repair = |(to, message)| match message {
-        Message::Write { tag, version, fresh: false, durability: Durability::Os, .. } => Some((to, tag, version)),
+        Message::Write {
+            tag,
+            write: Write { version, origin: WriteOrigin::Repair, durability: Durability::Os, .. },
+            ..
+        } => Some((to, tag, version)),
         _ => None,
     };
     sends(effects).into_iter().filter_map(repair).collect()
@@ -93,7 +98,10 @@ fn a_stale_local_store_is_repaired() {
     let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
         panic!("{out:?}")
     };
-    assert_eq!((&job.version, job.fresh, job.durability), (&new(), false, Durability::Os));
+    assert_eq!(
+        (&job.write.version, job.write.origin, job.write.durability),
+        (&new(), WriteOrigin::Repair, Durability::Os)
+    );
     assert_eq!(solo.node.stats().repairs, [0, 0, 1, 0, 0]);
     solo.feed(done(own_write(&out).0, Outcome::Written(WriteOutcome::Stored)));
     assert!(solo.is_quiet());

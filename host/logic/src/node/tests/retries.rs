@@ -31,7 +31,7 @@ fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let context: Context = [first].into_iter().collect();
     let out = solo.retry_without_receipt(Request { context: Some(context.clone()), ..put(cart, "v") });
     assert_eq!(own_write(&out).1.dot.counter, 0, "the retry gets a new dot");
-    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.superseded == context), "{out:?}");
+    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.write.superseded == context), "{out:?}");
 }
 
 #[test]

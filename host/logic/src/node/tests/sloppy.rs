@@ -15,6 +15,7 @@ use crate::protocol::job::{HintJob, HintOutcome, HintWork, Job, Outcome};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::testing::{PARTITION_BITS, done, formed, key, owners};
 use bytes::Bytes;
 
@@ -178,7 +179,16 @@ fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
     let HintJob { job, work: HintWork::Load { .. } } = hint_job(&load) else { panic!("{load:?}") };
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![*hint], damaged: vec![] })));
     let (to, tag) = match &sends(&out)[..] {
-        [(to, Message::Write { tag, fresh: false, durability: Durability::Sync, .. })] => (*to, *tag),
+        [
+            (
+                to,
+                Message::Write {
+                    tag,
+                    write: Write { origin: WriteOrigin::Repair, durability: Durability::Sync, .. },
+                    ..
+                },
+            ),
+        ] => (*to, *tag),
         other => panic!("{other:?}"),
     };
     assert_eq!(to, a);

@@ -12,6 +12,8 @@ use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::request::Request;
+use crate::protocol::write::Write;
+use crate::protocol::write::WriteOrigin;
 use crate::replica::scrub::StoredScrub;
 use crate::testing::{FakeResolver, done};
 use std::sync::Arc;
@@ -191,7 +193,7 @@ pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
 /// Extracts the first local disk write that the node started, and the version that it writes.
 pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     let job = effects.iter().find_map(|effect| match effect {
-        Effect::Disk(Job::Write(job)) => Some((job.job, job.version.clone())),
+        Effect::Disk(Job::Write(job)) => Some((job.job, job.write.version.clone())),
         _ => None,
     });
     job.expect("a write job")
@@ -218,20 +220,12 @@ pub(super) fn tag(effects: &[Effect]) -> Tag {
 
 /// Builds a test message in which a coordinator sends `version` to an owner. The message id (`tag`) is the arbitrary
 /// constant 77.
-pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
+pub(super) fn write_of(key: &Key, version: Version, origin: WriteOrigin) -> Message {
     let (superseded, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
-    let (ordered, ring_digest) = (false, RingDigest::default());
+    let ring_digest = RingDigest::default();
     Message::Write {
         tag: Tag(77),
-        key: key.clone(),
-        version,
-        superseded,
-        fresh,
-        ordered,
-        restores: false,
         ring_digest,
-        durability,
-        receipt: None,
-        repeated_in: None,
+        write: Write::new(key.clone(), version, superseded, origin, durability),
     }
 }

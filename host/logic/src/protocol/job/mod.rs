@@ -187,7 +187,7 @@ impl Job {
     /// that the compiler flags a new kind.
     fn changed_key(self) -> Option<Key> {
         match self {
-            Self::Write(job) => Some(job.key),
+            Self::Write(job) => Some(job.write.key),
             Self::Scrub(job) => match job.work {
                 ScrubWork::Restore { key, .. } => Some(key),
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } | ScrubWork::Save(_) => None,
@@ -216,8 +216,8 @@ impl WriteJob {
     pub fn done(self, written: WriteOutcome) -> Done {
         // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
         let may_have_changed = written.is_stored() || matches!(written, WriteOutcome::Refused(_));
-        let damaged = matches!(written, WriteOutcome::Refused(Refused::DamagedRecord)).then(|| self.key.clone());
-        let changed = may_have_changed.then_some(self.key);
+        let damaged = matches!(written, WriteOutcome::Refused(Refused::DamagedRecord)).then(|| self.write.key.clone());
+        let changed = may_have_changed.then_some(self.write.key);
         Done { job: self.job, outcome: Outcome::Written(written), changed, damaged }
     }
 }

@@ -3,68 +3,57 @@
 use super::JobId;
 use super::paxos::Draft;
 use crate::index::receipt::ReceiptId;
-use crate::model::context::Context;
 use crate::model::id::{Dot, Key};
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::{Version, value_digest};
-use crate::port::{Durability, Policy, ResolverHash};
+use crate::port::{Policy, ResolverHash};
 use crate::protocol::exchange::Work;
 use crate::protocol::message::Want;
 use crate::protocol::page::PageAsk;
+use crate::protocol::write::Write;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Merges a version into a record in this node's store.
+/// Merges a write into a record in this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteJob {
     pub job: JobId,
-    pub key: Key,
-    /// The version to merge into the record.
-    pub version: Version,
-    /// The dots that the version supersedes.
-    pub superseded: Context,
+    pub write: Write,
+    pub policy: Policy,
     /// If set, the local store allocates a dot for the new version. Holds the current hybrid logical time, to which the
     /// dot's counter jumps if counting on could reuse a dot.
     pub allocate_dot: Option<u64>,
-    /// Whether to reject the write if the stored version is newer. This applies to clients' writes, and never to
-    /// repairs.
-    pub fresh: bool,
-    /// The write is from a restore, so the limits on siblings don't apply.
-    pub restores: bool,
-    /// How durable the write must be before it is acknowledged, such as whether it needs an fsync.
-    pub durability: Durability,
-    /// The conflict resolution policy of the keyspace.
-    pub policy: Policy,
-    /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
-    pub replaces: bool,
     /// The dots of siblings that must be stored before this write. Otherwise the write could delete older versions
     /// before all their replacements have arrived. Empty if this write alone replaces them.
     pub required_dots: Vec<Dot>,
     /// The version is a touch of a value so old that tombstone GC may have purged its delete. So it is stored only in
     /// place of a version that is at least as old.
     pub needs_original: bool,
-    /// The version is a Paxos offer that builds on this ballot. It is refused if the stored version has a higher one.
-    pub base_ballot: Option<Hlc>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
-    /// Identifies the CRDT operation behind the version. The id is stored with the version, to deduplicate retries.
-    pub receipt: Option<ReceiptId>,
 }
 
 impl WriteJob {
+    /// A job that stores the version of `write` as it is.
+    #[must_use]
+    pub const fn new(job: JobId, write: Write, policy: Policy) -> Self {
+        Self { job, write, policy, allocate_dot: None, required_dots: Vec::new(), needs_original: false, apply: None }
+    }
+
     /// Whether this write is a delete, which stores a tombstone.
     #[must_use]
     pub fn is_delete(&self) -> bool {
-        self.apply.as_ref().map_or(self.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
+        self.apply.as_ref().map_or(self.write.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
     }
 
     /// Whether this write is a Paxos proposal of a value from an earlier round. A read makes one if it can't tell that
     /// the value is chosen.
     #[must_use]
     pub fn restates_value(&self) -> bool {
-        let first_of_round = (self.version.written.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64);
-        self.fresh && self.version.revision().is_some_and(|revision| revision.0 < first_of_round)
+        let first_of_round = (self.write.version.written.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64);
+        self.write.origin.is_tentative()
+            && self.write.version.revision().is_some_and(|revision| revision.0 < first_of_round)
     }
 }
 

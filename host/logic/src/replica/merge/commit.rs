@@ -18,7 +18,7 @@ pub enum Fsync {
 /// Whether a stored write among `jobs` must be durable before its acknowledgement.
 #[must_use]
 pub fn needs_fsync(jobs: &[WriteJob], outcomes: &[WriteOutcome]) -> bool {
-    jobs.iter().zip(outcomes).any(|(job, outcome)| job.durability == Durability::Sync && outcome.is_stored())
+    jobs.iter().zip(outcomes).any(|(job, outcome)| job.write.durability == Durability::Sync && outcome.is_stored())
 }
 
 /// Makes all committed writes durable. If that fails, turns the successful `outcomes` into refusals.

@@ -21,7 +21,7 @@ pub struct ConcurrentWrites {
 impl ConcurrentWrites {
     /// Compares the versions of the key of `job` before and after a commit.
     pub(super) fn find(job: &WriteJob, before: &[Row], after: &[Version]) -> Option<Self> {
-        if after.len() < 2 || !job.policy.causal || job.policy.typed() || job.restores {
+        if after.len() < 2 || !job.policy.causal || job.policy.typed() || job.write.restores {
             return None;
         }
         let was_stored = |version: &Version| before.binary_search_by_key(&version.dot, |row| row.dot).is_ok();
@@ -34,7 +34,7 @@ impl ConcurrentWrites {
         if coordinators.is_empty() {
             return None;
         }
-        let sample = Sample::new(&job.key, &siblings(&job.key, after).versions, 0, |_| (true, false));
+        let sample = Sample::new(&job.write.key, &siblings(&job.write.key, after).versions, 0, |_| (true, false));
         Some(Self { coordinators, sample })
     }
 }

@@ -10,6 +10,7 @@ use crate::model::version::Version;
 use crate::port::{Merged, ResolverHash, Role, kept, siblings};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::WriteOutcome;
+use crate::protocol::write::Write;
 use alloc::vec::Vec;
 use core::mem::take;
 
@@ -47,7 +48,7 @@ impl WorkingCopy {
     /// Puts the marker beside the values that the resolver has left.
     pub(super) fn finish_erasing(&mut self) {
         if let Some(mut survivors) = self.survivors.take() {
-            survivors.values = self.live.drain(..).filter_map(|value| value.fresh).collect();
+            survivors.values = self.live.drain(..).filter_map(|value| value.version).collect();
             self.replace_all(survivors.into_versions());
         }
     }
@@ -55,7 +56,7 @@ impl WorkingCopy {
     /// Tells the coordinators which deletes their puts have met, and which of their deletes have lost.
     pub(super) fn refine_outcomes(&self, jobs: &[WriteJob], outcomes: &mut [WriteOutcome]) {
         for &i in &self.jobs {
-            let WriteJob { version: version @ Version { written, .. }, fresh, .. } = &jobs[i];
+            let Write { version: version @ Version { written, .. }, origin, .. } = &jobs[i].write;
             if outcomes[i] != WriteOutcome::Stored || self.policy.causal {
                 continue;
             }
@@ -65,7 +66,7 @@ impl WorkingCopy {
             let known = earlier.max(KnownDelete::of(version));
             if version.is_tombstone() {
                 let has_lost = self.live.iter().any(|other| !other.row.tombstone && other.row.written <= *written);
-                if *fresh && self.has_verdict && has_lost {
+                if origin.is_tentative() && self.has_verdict && has_lost {
                     outcomes[i] = WriteOutcome::Overruled;
                 }
             } else if known.at > Hlc::ZERO {

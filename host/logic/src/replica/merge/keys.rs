@@ -15,10 +15,10 @@ pub(super) struct GroupKeys {
 
 impl GroupKeys {
     pub(super) fn of(jobs: &[WriteJob], partition_bits: u8) -> Self {
-        let mut buffer = Vec::with_capacity(jobs.iter().map(|job| job.key.engine_key_capacity()).sum());
+        let mut buffer = Vec::with_capacity(jobs.iter().map(|job| job.write.key.engine_key_capacity()).sum());
         let append = |(i, job): (usize, &WriteJob)| {
             let start = buffer.len();
-            job.key.append_engine_key(partition_bits, &mut buffer);
+            job.write.key.append_engine_key(partition_bits, &mut buffer);
             (start..buffer.len(), i)
         };
         let mut order: Vec<_> = jobs.iter().enumerate().map(append).collect();

@@ -20,13 +20,13 @@ pub(crate) const fn takes_hints(memory: EngineMemory) -> bool {
 
 /// Whether `job` needs memory that clients may not use. `copy` is the record that it would change.
 pub(super) fn refuses(memory: EngineMemory, job: &WriteJob, copy: &WorkingCopy) -> bool {
-    if !job.fresh || copy.failed.is_some() {
+    if !job.write.origin.is_tentative() || copy.failed.is_some() {
         return false;
     }
     if copy.live.is_empty() && !job.is_delete() {
         return memory.used_bytes >= new_keys_limit_bytes(memory);
     }
     // These writes add an entry to the purge index, or a receipt. Engines have a reserve for those above their limit.
-    let adds_entry = job.is_delete() || job.apply.is_some() || job.version.expires_ms > 0 && copy.expires_s == 0;
+    let adds_entry = job.is_delete() || job.apply.is_some() || job.write.version.expires_ms > 0 && copy.expires_s == 0;
     adds_entry && memory.used_bytes >= memory.limit_bytes.saturating_add(memory.limit_bytes / 16)
 }

@@ -23,7 +23,7 @@ pub(super) fn resolve_conflicts(
     let mut by_resolver: BTreeMap<ResolverHash, (Columns, Vec<&mut WorkingCopy>)> = BTreeMap::new();
     let records = working_copies.len();
     for copy in working_copies.iter_mut().filter(|copy| copy.failed.is_none() && copy.live.len() > 1) {
-        if copy.erases() && !copy.begin_erasing(ports, &jobs[copy.first].key) {
+        if copy.erases() && !copy.begin_erasing(ports, &jobs[copy.first].write.key) {
             stats.unresolved += u64::from(copy.failed.is_none());
             copy.limit_siblings();
             continue;
@@ -33,7 +33,7 @@ pub(super) fn resolve_conflicts(
         }
         if copy.policy.role == Role::WriteMerger {
             let key = &copy.key.clone();
-            copy.has_verdict = copy.resolve_by_value(ports, key, &jobs[copy.first].key, collector);
+            copy.has_verdict = copy.resolve_by_value(ports, key, &jobs[copy.first].write.key, collector);
             stats.conflicts += 1;
             stats.unresolved += u64::from(!copy.has_verdict);
         }
@@ -61,7 +61,8 @@ pub(super) fn resolve_conflicts(
             };
             if let Some(verdict) = verdict {
                 let rows = copy.live.iter().map(|c| c.row);
-                collector.add_by_metadata(&jobs[copy.first].key, resolver, verdict, |columns| describe(rows, columns));
+                collector
+                    .add_by_metadata(&jobs[copy.first].write.key, resolver, verdict, |columns| describe(rows, columns));
             }
             copy.has_verdict = verdict.is_some();
             match verdict {

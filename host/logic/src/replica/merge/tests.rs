@@ -13,6 +13,7 @@ use crate::model::trail::Trail;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy, Role, Store as _, StoreError};
 use crate::protocol::job::Draft;
+use crate::protocol::write::WriteOrigin;
 use crate::testing::{ALONE, Disk, FIRST, FIRST_PLUGIN, FakeResolver, formed, job, key, version};
 use proptest::prelude::*;
 
@@ -27,7 +28,7 @@ fn put(name: &str, node: u64, written: u64) -> WriteJob {
 
 /// Marks a write as coming from a repair or a hint, not from a client.
 fn as_repair(job: WriteJob) -> WriteJob {
-    WriteJob { fresh: false, ..job }
+    job.into_repair()
 }
 
 fn versions_of(disk: &Disk, name: &str) -> Vec<Version> {
@@ -63,8 +64,8 @@ fn a_group_resolves_all_its_keys_in_one_commit() {
     assert_eq!(stats, MergeStats { conflicts: 2, unresolved: 0, written: 2, ..MergeStats::default() });
     let disk_stats = disk.stats();
     assert_eq!((disk_stats.batches, disk_stats.fsyncs), (1, 1));
-    assert_eq!(versions_of(&disk, "a"), [jobs[2].version.clone()]);
-    assert_eq!(versions_of(&disk, "b"), [jobs[3].version.clone()]);
+    assert_eq!(versions_of(&disk, "a"), [jobs[2].write.version.clone()]);
+    assert_eq!(versions_of(&disk, "b"), [jobs[3].write.version.clone()]);
 }
 
 #[test]
@@ -73,7 +74,7 @@ fn if_the_resolver_changes_within_a_group_the_new_one_applies() {
     let (first, mut second) = (put("k", 1, 10), put("k", 2, 11));
     second.policy.resolver = FIRST_PLUGIN;
     commit_group(&disk, FakeResolver::Work, &[first.clone(), second]);
-    assert_eq!(versions_of(&disk, "k"), [first.version]);
+    assert_eq!(versions_of(&disk, "k"), [first.write.version]);
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn a_duplicate_write_is_acknowledged_and_changes_nothing() {
 #[test]
 fn a_duplicate_write_is_made_as_durable_as_requested() {
     let disk = Disk::default();
-    let weak = |job| WriteJob { durability: Durability::Os, ..job };
+    let weak = |job: WriteJob| job.with_durability(Durability::Os);
     commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
     assert_eq!(disk.synced_record(&key("k")), Record::default());
     // Duplicate and outdated writes change nothing. With the durability level `sync`, they must still trigger an fsync.
@@ -134,7 +135,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
 #[test]
 fn one_job_that_asks_for_sync_syncs_the_group() {
     let disk = Disk::default();
-    let weak = WriteJob { durability: Durability::Os, ..put("a", 1, 10) };
+    let weak = put("a", 1, 10).with_durability(Durability::Os);
     commit_group(&disk, FakeResolver::Work, &[weak, put("b", 1, 10)]);
     assert_eq!(disk.stats().fsyncs, 1);
     disk.lose_power();
@@ -158,13 +159,13 @@ fn a_full_disk_refuses_the_whole_group_and_writes_nothing() {
 fn a_full_disk_takes_the_proposal_of_a_read_and_refuses_that_of_a_write() {
     let ballot = Hlc::from_ms(20);
     let proposal = |name, revision| {
-        let mut job = WriteJob { durability: Durability::Os, ..put(name, 1, ballot.0) };
-        job.version.trail = Some(Trail::of_revision(revision).into());
+        let mut job = put(name, 1, ballot.0).with_durability(Durability::Os);
+        job.write.version.trail = Some(Trail::of_revision(revision).into());
         job
     };
     let first_of_round = Hlc(ballot.0 + 1 - Draft::COMMANDS_MAX as u64);
     let read = proposal("a", Hlc(first_of_round.0 - 1));
-    let repair = WriteJob { fresh: false, ..proposal("b", Hlc(1)) };
+    let repair = proposal("b", Hlc(1)).into_repair();
     let disk = Disk::default();
     disk.fill_up_to_reserve();
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[read, repair, proposal("c", first_of_round)]);
@@ -188,7 +189,7 @@ fn on_a_full_disk_the_writes_that_fit_still_succeed() {
     disk.take_no_new_keys();
     let fsyncs = disk.stats().fsyncs;
     let jobs = [put("a", 1, 11), put("new", 1, 11), put("b", 1, 12), put("a", 1, 13)];
-    let jobs = jobs.map(|job| WriteJob { durability: Durability::Sync, ..job });
+    let jobs = jobs.map(|job| job.with_durability(Durability::Sync));
     let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &jobs);
     assert_eq!(disk.stats().fsyncs, fsyncs + 1, "one fsync for all jobs");
     disk.lose_power();
@@ -206,14 +207,18 @@ fn as_memory_runs_out_a_group_loses_new_keys_then_repairs_then_deletes_and_never
         disk.use_memory(percent);
         let delete = job(&key("deleted"), version(1, 11, Hlc(11), None));
         let jobs = [put("new", 1, 11), as_repair(put("missed", 1, 11)), delete, put("overwritten", 1, 11)];
-        let jobs = jobs.map(|job| WriteJob { durability: Durability::Sync, ..job });
+        let jobs = jobs.map(|job| job.with_durability(Durability::Sync));
         let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &jobs);
         disk.lose_power();
         let mut expected = vec![WriteOutcome::Refused(Refused::MemoryFull); refusals];
         expected.resize(jobs.len(), WriteOutcome::Stored);
         assert_eq!((&outcomes, stats.written), (&expected, (jobs.len() - refusals) as u64), "{percent} %");
         for (job, outcome) in jobs.iter().zip(outcomes) {
-            assert_eq!(disk.record(&job.key).versions().contains(&job.version), outcome.is_stored(), "{percent} %");
+            assert_eq!(
+                disk.record(&job.write.key).versions().contains(&job.write.version),
+                outcome.is_stored(),
+                "{percent} %"
+            );
         }
     }
 }
@@ -222,7 +227,7 @@ fn as_memory_runs_out_a_group_loses_new_keys_then_repairs_then_deletes_and_never
 fn damaged_versions_and_writes_to_damaged_records_are_refused() {
     let disk = Disk::default();
     let mut damaged = put("k", 1, 10);
-    damaged.version.digest ^= 1;
+    damaged.write.version.digest ^= 1;
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[damaged, put("k", 1, 11)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Damaged), WriteOutcome::Stored]);
     disk.damage(&key("k"));
@@ -236,29 +241,29 @@ fn damaged_versions_and_writes_to_damaged_records_are_refused() {
 fn a_client_write_replaces_a_damaged_record_that_has_no_other_replica() {
     let disk = Disk::default();
     let alone = |mut job: WriteJob| {
-        job.key.keyspace = ALONE;
+        job.write.key.keyspace = ALONE;
         job
     };
     let (first, second) = (alone(put("k", 1, 10)), alone(put("k", 1, 12)));
     commit_group(&disk, FakeResolver::Work, std::slice::from_ref(&first));
-    disk.damage(&first.key);
+    disk.damage(&first.write.key);
     disk.restart();
     let damaged = [WriteOutcome::Refused(Refused::DamagedRecord)];
     assert_eq!(commit_group(&disk, FakeResolver::Work, &[as_repair(second.clone())]).0, damaged);
     assert_eq!(commit_group(&disk, FakeResolver::Work, std::slice::from_ref(&second)).0, [WriteOutcome::Stored]);
-    assert_eq!(disk.record(&first.key).versions(), [second.version]);
+    assert_eq!(disk.record(&first.write.key).versions(), [second.write.version]);
 }
 
 #[test]
 fn a_version_with_the_same_dot_is_overwritten_only_if_known_corrupt() {
     let disk = Disk::default();
     let right = put("k", 1, 10);
-    let wrong = job(&key("k"), Version { dot: right.version.dot, ..put("k", 1, 11).version });
+    let wrong = job(&key("k"), Version { dot: right.write.version.dot, ..put("k", 1, 11).write.version });
     commit_group(&disk, FakeResolver::Work, std::slice::from_ref(&wrong));
     commit_group(&disk, FakeResolver::Work, &[as_repair(right.clone())]);
-    assert_eq!(versions_of(&disk, "k"), [wrong.version]);
-    commit_group(&disk, FakeResolver::Work, &[WriteJob { replaces: true, ..as_repair(right.clone()) }]);
-    assert_eq!(versions_of(&disk, "k"), [right.version]);
+    assert_eq!(versions_of(&disk, "k"), [wrong.write.version]);
+    commit_group(&disk, FakeResolver::Work, &[as_repair(right.clone()).with_origin(WriteOrigin::Correction)]);
+    assert_eq!(versions_of(&disk, "k"), [right.write.version]);
     let stored = disk.digests(|digests| digests.partitions().next());
     let range = |age| Range {
         partition: stored.unwrap().0,
@@ -282,7 +287,7 @@ fn all_siblings_are_kept_until_the_resolver_works_again() {
         assert_eq!((stats.conflicts, stats.unresolved), (1, 1));
         assert_eq!(versions_of(&disk, "k").len(), 2);
         commit_group(&disk, FakeResolver::Work, &[put("k", 1, 12)]);
-        assert_eq!(versions_of(&disk, "k"), [put("k", 1, 12).version]);
+        assert_eq!(versions_of(&disk, "k"), [put("k", 1, 12).write.version]);
     }
 }
 
@@ -332,13 +337,13 @@ fn each_keyspace_uses_its_own_resolver() {
     let disk = Disk::default();
     let plugin = formed(1, (1, 1, 1)).keyspaces[&FIRST].resolver_hash;
     let first = |mut job: WriteJob| {
-        job.key.keyspace = FIRST;
+        job.write.key.keyspace = FIRST;
         WriteJob { policy: Policy { resolver: plugin, causal: false, role: Role::Resolver, erases: false }, ..job }
     };
     let jobs = [first(put("k", 1, 10)), put("k", 1, 10), first(put("k", 2, 11)), put("k", 2, 11)];
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &jobs);
     assert_eq!(outcomes, vec![WriteOutcome::Stored; 4]);
-    assert_eq!(disk.record(&jobs[0].key).versions()[0].written, Hlc(10));
+    assert_eq!(disk.record(&jobs[0].write.key).versions()[0].written, Hlc(10));
     assert_eq!(versions_of(&disk, "k")[0].written, Hlc(11));
 }
 

@@ -14,6 +14,7 @@ use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{NewState, States, StoreError, TypeError, validate_state};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
+use crate::protocol::write::Write;
 use crate::replica::shadow::{Called, ShadowCollector};
 use alloc::boxed::Box;
 use alloc::format;
@@ -52,7 +53,7 @@ impl CurrentValue {
         let cutoffs = Cutoffs::of(versions, apply.wall_ms);
         let living = lineage::living_states(versions, apply.wall_ms);
         let births = living.iter().filter_map(|state| cutoffs.birth(state));
-        let now = job.version.written.max(cutoffs.expired);
+        let now = job.write.version.written.max(cutoffs.expired);
         // As a cutoff, an expiry would also remove the states that another node has renewed.
         let cutoff = cutoffs.deleted;
         let mut expired_by = versions.iter().map(|version| version.lineage.expired_by).max().unwrap_or_default();
@@ -125,6 +126,7 @@ impl WorkingCopy {
         ports: Ports<'_>,
         collector: &mut ShadowCollector<'_>,
     ) -> WriteOutcome {
+        let Write { key, version: new, origin, .. } = &job.write;
         let Ok(known) = self.receipt(job, ports) else { return WriteOutcome::Refused(Refused::Store) };
         if apply.action == ApplyAction::Dedup && known.is_none() {
             return WriteOutcome::DedupAnswer(None);
@@ -139,20 +141,22 @@ impl WorkingCopy {
             self.jobs.push(i);
             return self.dedup(job, known, ports);
         }
-        if let Some(latest) = self.latest_except(job.version.dot).filter(|at| job.fresh && *at >= job.version.written) {
+        if origin.is_tentative()
+            && let Some(latest) = self.latest_except(new.dot).filter(|at| *at >= new.written)
+        {
             return WriteOutcome::StaleTimestamp { latest };
         }
-        let held = match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
+        let held = match self.versions(ports, &key.engine_key(ports.partition_bits)) {
             Ok(held) => held,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
         let mut superseded = self.superseded.clone();
-        superseded.unite(&job.superseded);
+        superseded.unite(&job.write.superseded);
         held.iter().for_each(|version| superseded.add(version.dot));
         let inputs = self.inputs(held, job, apply);
         let base = CurrentValue::of(&inputs, job, apply);
-        let Dot { node, incarnation, .. } = job.version.dot;
-        let clock = job.allocate_dot.unwrap_or(job.version.written.0);
+        let Dot { node, incarnation, .. } = new.dot;
+        let clock = job.allocate_dot.unwrap_or(new.written.0);
         let Some(Allocated { counter, skipped }) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
             return WriteOutcome::Refused(Refused::Damaged);
         };
@@ -173,7 +177,7 @@ impl WorkingCopy {
         };
         if let (Some(validator), Some(state), Some(_)) = (apply.validator.as_deref().copied(), &state, action.payload())
             && let Err(error) =
-                validate_state((ports.types, self.policy.resolver), (ports.inspectors, validator), &job.key, state)
+                validate_state((ports.types, self.policy.resolver), (ports.inspectors, validator), key, state)
         {
             return WriteOutcome::NotApplied(error);
         }
@@ -183,9 +187,9 @@ impl WorkingCopy {
             Err(error) => return WriteOutcome::NotApplied(error),
         };
         let digest = value_digest(state.as_deref());
-        let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..job.version };
+        let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..*new };
         let receipt = |id| Receipt { id, dot, written: version.written, epoch: None };
-        self.receipts.extend(job.receipt.map(receipt));
+        self.receipts.extend(job.write.receipt.map(receipt));
         self.count_discarded(&inputs);
         superseded.add_preceding(dot, skipped);
         self.supersede(&superseded);
@@ -215,16 +219,17 @@ impl WorkingCopy {
         };
         let mut operate = |operation: &Bytes| {
             let actor = lineage.actor(ports.dots.actor(dot.incarnation));
-            let now = job.version.written;
+            let now = job.write.version.written;
             // A type that trims gets the timestamp as its counter, so that its dots tell old content from new. That
             // takes another actor, because a rollback may bring the lower counters back.
             let timed = Dot { incarnation: Incarnation(actor.0 ^ 1), counter: now.0, ..dot };
             let at = (if trims() { timed } else { Dot { incarnation: actor, ..dot } }, now);
-            let expires_ms = if apply.keeps_expiry && !states.is_empty() { expires_ms } else { job.version.expires_ms };
+            let expires_ms =
+                if apply.keeps_expiry && !states.is_empty() { expires_ms } else { job.write.version.expires_ms };
             let states = states.trimmed(ports.types, plugin)?;
             let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
             let (operation, made) = (operation.clone(), state.clone());
-            collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
+            collector.add_operation(&job.write.key, plugin, || Called::Operation { at, states, operation, made });
             Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
         };
         // The same content must not pass for newer than a concurrent delete, which would leave an empty value.
@@ -244,13 +249,13 @@ impl WorkingCopy {
                 // does not trim.
                 let trims = lineage.trims && cutoff == lineage.cutoff;
                 let lineage = Lineage { born: cutoff, cutoff, trims, ..lineage };
-                Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
+                Ok(NewContent::state(validated(state)?, lineage, job.write.version.expires_ms))
             }
             ApplyAction::Fill(state) if states.is_empty() => {
                 // An expired value with a later birth would count as a part of this one.
                 let closed_at = apply.closed_at.filter(|_| lineage.expired_by == Hlc::ZERO);
                 let born = closed_at.map_or(lineage.born, |closed_at| closed_at.max(lineage.cutoff));
-                Ok(NewContent::state(validated(state)?, Lineage { born, ..lineage }, job.version.expires_ms))
+                Ok(NewContent::state(validated(state)?, Lineage { born, ..lineage }, job.write.version.expires_ms))
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
@@ -258,7 +263,7 @@ impl WorkingCopy {
                 Ok(NewContent::tombstone(lineage))
             }
             ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => repeat(expires_ms),
-            ApplyAction::Touch => repeat(job.version.expires_ms),
+            ApplyAction::Touch => repeat(job.write.version.expires_ms),
         }
     }
 
@@ -267,14 +272,14 @@ impl WorkingCopy {
         if let (TypeError::Failed(reason), ApplyAction::Operate(operation) | ApplyAction::Put(operation)) =
             (error, &apply.action)
         {
-            let key = digest::key_hash(&job.key.engine_key(ports.partition_bits));
+            let key = digest::key_hash(&job.write.key.engine_key(ports.partition_bits));
             ports.types.blame(self.policy.resolver, key, apply.connection, state_bytes + operation.len(), reason);
         }
     }
 
     /// Returns the receipt of the CRDT operation in `job` if it was already applied, in this group commit or earlier.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
-        let Some(id) = job.receipt else { return Ok(None) };
+        let Some(id) = job.write.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
     }
@@ -286,7 +291,7 @@ impl WorkingCopy {
         Receipt { dot, written, epoch, .. }: Receipt,
         ports: Ports<'_>,
     ) -> WriteOutcome {
-        let versions = match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
+        let versions = match self.versions(ports, &job.write.key.engine_key(ports.partition_bits)) {
             Ok(versions) => versions,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
@@ -294,7 +299,7 @@ impl WorkingCopy {
             None => Record::of_all(versions).with_superseded(&self.superseded),
             Some(epoch) => {
                 let superseded =
-                    self.superseded.covers(dot).then(|| Version { dot, written, epoch, ..job.version.clone() });
+                    self.superseded.covers(dot).then(|| Version { dot, written, epoch, ..job.write.version.clone() });
                 versions
                     .into_iter()
                     .find(|version| version.dot == dot)
@@ -312,7 +317,7 @@ impl WorkingCopy {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));
         let theirs: Vec<Version> = theirs.cloned().collect();
-        held.retain(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));
+        held.retain(|v| !job.write.superseded.covers(v.dot) || has(seen, v.dot));
         held.extend(theirs);
         held
     }

@@ -56,7 +56,7 @@ impl WorkingCopy {
 
     /// Replaces all versions of the record with `versions`.
     pub(super) fn replace_all(&mut self, versions: Vec<Version>) {
-        let sibling = |version| LiveVersion { row: Row::of(&version), fresh: Some(version) };
+        let sibling = |version| LiveVersion { row: Row::of(&version), version: Some(version) };
         self.live = versions.into_iter().map(sibling).collect();
         // Skip the disk write if the resolved versions equal the versions that are already stored.
         self.changed = !self.live.iter().map(|sibling| &sibling.row).eq(&self.before);

@@ -16,6 +16,7 @@ use crate::model::version::{Lineage, Version};
 use crate::port::{Batch, Policy};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
+use crate::protocol::write::WriteOrigin;
 use crate::replica::ports::Ports;
 use crate::replica::read::read;
 use alloc::boxed::Box;
@@ -27,10 +28,10 @@ use smallvec::SmallVec;
 /// enough for one message between nodes, even after diverged replicas merge.
 pub(super) const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// A stored or incoming version during a merge. `fresh` is `None` if only its metadata (`row`) has been read.
+/// A stored or incoming version during a merge. `version` is `None` if only its metadata (`row`) has been read.
 pub(super) struct LiveVersion {
     pub(super) row: Row,
-    pub(super) fresh: Option<Version>,
+    pub(super) version: Option<Version>,
 }
 
 /// The working copy of one record while a group commit merges writes into it.
@@ -80,11 +81,13 @@ impl WorkingCopy {
         first: usize,
         job: &WriteJob,
     ) -> Self {
-        let copies = ports.digests.copies(job.key.keyspace);
+        let copies = ports.digests.copies(job.write.key.keyspace);
         let (meta, mut failed) = match stored {
             Ok(meta) => (meta, None),
             // With N = 1, no other owner can restore a damaged record. So a client's write overwrites it.
-            Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
+            Err(Refused::DamagedRecord) if job.write.origin.is_tentative() && copies == Some(1) => {
+                (RecordMeta::default(), None)
+            }
             Err(refused) => (RecordMeta::default(), Some(refused)),
         };
         if copies.is_none() {
@@ -92,12 +95,12 @@ impl WorkingCopy {
             failed = Some(Refused::UnknownKeyspace);
         }
         let mut live = Vec::with_capacity(meta.rows.len() + 1);
-        live.extend(meta.rows.iter().map(|&row| LiveVersion { row, fresh: None }));
+        live.extend(meta.rows.iter().map(|&row| LiveVersion { row, version: None }));
         let RecordMeta { rows: before, superseded, expires_s, .. } = meta;
         Self {
             key,
             policy: job.policy,
-            keyspace: job.key.keyspace,
+            keyspace: job.write.key.keyspace,
             first,
             before,
             expires_s,
@@ -151,8 +154,8 @@ impl WorkingCopy {
     /// Adds a write's version to the record. Also adds its receipt, if it has one.
     pub(super) fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         let outcome = self.admit(i, job, dots);
-        if let Some(id) = job.receipt.filter(|_| outcome.is_stored()) {
-            let Version { mut dot, written, epoch, .. } = job.version;
+        if let Some(id) = job.write.receipt.filter(|_| outcome.is_stored()) {
+            let Version { mut dot, written, epoch, .. } = job.write.version;
             if let WriteOutcome::DotAllocated(allocated) = outcome {
                 dot.counter = allocated.counter;
             }
@@ -163,38 +166,45 @@ impl WorkingCopy {
 
     /// Validates a write's version, adds it to the record, and removes the versions that it supersedes.
     fn admit(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
-        if !job.version.is_intact() {
+        if !job.write.version.is_intact() {
             return WriteOutcome::Refused(Refused::Damaged);
         }
         let is_here = |dot: &Dot| self.superseded.covers(*dot) || self.live.iter().any(|c| c.row.dot == *dot);
         if !job.required_dots.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
-        let lacks_original = job.needs_original && self.live.iter().all(|c| c.row.written > job.version.written);
+        let lacks_original = job.needs_original && self.live.iter().all(|c| c.row.written > job.write.version.written);
         if lacks_original && self.live.is_empty() {
             return WriteOutcome::Refused(self.failed.unwrap_or(Refused::Closed));
         }
         // A later write has already superseded the incoming version. Acknowledge the version without checking whether
         // its timestamp is stale.
-        if lacks_original || job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
-            self.supersede(&job.superseded);
+        if lacks_original || job.allocate_dot.is_none() && self.superseded.covers(job.write.version.dot) {
+            self.supersede(&job.write.superseded);
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
         // Reject a client's write unless it is newer than all other versions. Check even if the write is already
         // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
         // states.
-        let erases = !self.policy.causal && (self.policy.erases || job.version.lineage != Lineage::NONE);
-        if let Some(latest) = self.later_than(&job.version, erases).filter(|_| job.fresh && !self.policy.typed()) {
+        let erases = !self.policy.causal && (self.policy.erases || job.write.version.lineage != Lineage::NONE);
+        if let Some(latest) = self
+            .later_than(&job.write.version, erases)
+            .filter(|_| job.write.origin.is_tentative() && !self.policy.typed())
+        {
             return WriteOutcome::StaleTimestamp { latest };
         }
         // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
-        let ballot_max = job.base_ballot.unwrap_or(job.version.written);
-        let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > ballot_max;
+        let ballot_max = match job.write.origin {
+            WriteOrigin::Offer { base_ballot } => base_ballot,
+            _ => job.write.version.written,
+        };
+        let is_outbid =
+            |at: &Hlc| job.write.origin.is_tentative() && job.write.version.trail.is_some() && *at > ballot_max;
         if let Some(latest) = self.live.iter().map(|c| c.row.written).find(is_outbid) {
             return WriteOutcome::StaleTimestamp { latest };
         }
-        let mut version = job.version.clone();
+        let mut version = job.write.version.clone();
         let mut outcome = WriteOutcome::Stored;
         if let Some(clock) = job.allocate_dot {
             let Some(allocated) = dots.next(self.highest_counter(job), clock) else {
@@ -205,29 +215,29 @@ impl WorkingCopy {
             self.superseded.add_preceding(version.dot, allocated.skipped);
         }
         let dot = version.dot;
-        self.supersede(&job.superseded);
+        self.supersede(&job.write.superseded);
         if !self.superseded.covers(dot) {
             // Never go back to a lower Paxos ballot, even if the stored version is suspected to be corrupt.
-            let replaces = job.replaces && version.trail.is_none();
+            let replaces = job.write.origin == WriteOrigin::Correction && version.trail.is_none();
             self.put(version, replaces);
         }
         if erases {
             // The record may have the version already, but without the cutoff that this copy carries.
-            self.put(Marker::of(&job.version).to_version(), false);
-            KnownDelete::old_tombstone(&job.version).into_iter().for_each(|delete| self.put(delete, false));
+            self.put(Marker::of(&job.write.version).to_version(), false);
+            KnownDelete::old_tombstone(&job.write.version).into_iter().for_each(|delete| self.put(delete, false));
         }
         self.jobs.push(i);
-        self.from_client |= job.fresh && !job.restores;
+        self.from_client |= job.write.origin.is_tentative() && !job.write.restores;
         outcome
     }
 
     /// Returns the highest dot counter that the writing node has used for this key since it booted, according to the
     /// record and the write's causal context.
     pub(super) fn highest_counter(&self, job: &WriteJob) -> Option<u64> {
-        let Dot { node, incarnation, .. } = job.version.dot;
+        let Dot { node, incarnation, .. } = job.write.version.dot;
         let ours = |c: &&LiveVersion| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
         let living = self.live.iter().filter(ours).map(|c| c.row.dot.counter).max();
-        living.max(self.superseded.highest(node, incarnation)).max(job.superseded.highest(node, incarnation))
+        living.max(self.superseded.highest(node, incarnation)).max(job.write.superseded.highest(node, incarnation))
     }
 
     /// Marks these dots as superseded, and removes their versions.
@@ -242,7 +252,7 @@ impl WorkingCopy {
     /// Inserts a version, keeping the versions sorted by dot. If the dot is already present, the later timestamp wins.
     /// With `replaces`, the stored copy counts as corrupt and always loses.
     pub(super) fn put(&mut self, version: Version, replaces: bool) {
-        let sibling = LiveVersion { row: Row::of(&version), fresh: Some(version) };
+        let sibling = LiveVersion { row: Row::of(&version), version: Some(version) };
         match self.live.binary_search_by_key(&sibling.row.dot, |c| c.row.dot) {
             Err(at) => self.live.insert(at, sibling),
             // The same write arrived again with a later timestamp from its coordinator. Keep the later copy.
@@ -265,7 +275,7 @@ impl WorkingCopy {
             self.superseded_grew = true;
         }
         // The record must be rewritten if the winning version is new, or if a stored version lost the conflict.
-        self.changed = self.superseded_grew || only.fresh.is_some() || self.live.iter().any(|c| c.fresh.is_none());
+        self.changed = self.superseded_grew || only.version.is_some() || self.live.iter().any(|c| c.version.is_none());
         self.live.clear();
         self.live.push(only);
     }
@@ -304,13 +314,13 @@ impl WorkingCopy {
 
     /// Returns the record's surviving versions with their values. Reads missing values from the store.
     pub(super) fn versions(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Vec<Version>, Refused> {
-        if self.stored.is_none() && self.live.iter().any(|c| c.fresh.is_none()) {
+        if self.stored.is_none() && self.live.iter().any(|c| c.version.is_none()) {
             self.stored = Some(read(ports.store, key)?.into_versions());
         }
         let stored = self.stored.as_deref().unwrap_or_default();
         let of = |sibling: &LiveVersion| {
             let stored = || stored.iter().find(|v| v.dot == sibling.row.dot).cloned();
-            sibling.fresh.clone().or_else(stored).ok_or(Refused::Store)
+            sibling.version.clone().or_else(stored).ok_or(Refused::Store)
         };
         let mut versions = Vec::with_capacity(self.live.len());
         self.live.iter().try_for_each(|sibling| of(sibling).map(|version| versions.push(version)))?;

@@ -114,7 +114,7 @@ mod tests {
             let write = |n: u64| {
                 let key = Key { keyspace: KeyspaceId(id), ..key(&format!("key {n}")) };
                 let value = (!n.is_multiple_of(5)).then_some("v");
-                WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), value)) }
+                job(&key, version(1, n, Hlc(n), value)).with_durability(Durability::Os)
             };
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));

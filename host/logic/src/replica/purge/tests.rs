@@ -4,7 +4,7 @@ use crate::model::context::Context;
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use crate::model::version::Version;
 use crate::port::{Read, Store};
-use crate::protocol::job::{Hint, HintId, HintJob, HintWork, JobId, WriteJob};
+use crate::protocol::job::{Hint, HintId, HintJob, HintWork, JobId};
 use crate::replica::{hint, merge_writes};
 use crate::testing::{
     ALONE, CARTS, Disk, FIRST, FakeResolver, LWW, LWW_PLUGIN, PARTITION_BITS, WORDS, formed, job, key, version,
@@ -17,7 +17,7 @@ fn mark(epoch: u64, clock: u64) -> Watermark {
 
 fn write(disk: &Disk, name: &str, (epoch, timestamp): (u64, u64), value: Option<&str>) {
     let version = Version { epoch: Epoch(epoch), ..version(1, timestamp, Hlc(timestamp), value) };
-    let jobs = [WriteJob { fresh: false, durability: Durability::Os, ..job(&key(name), version) }];
+    let jobs = [job(&key(name), version).into_repair().with_durability(Durability::Os)];
     assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0[0].is_stored());
 }
 
@@ -138,7 +138,7 @@ fn store(disk: &Disk, key: &Key, (epoch, timestamp): (u64, u64), value: Option<u
     let plain = version(1, timestamp, Hlc(timestamp), value.map(|_| "v"));
     let superseded = superseded.iter().map(|counter| version(1, *counter, Hlc(0), None).dot).collect();
     let version = Version { epoch: Epoch(epoch), expires_ms: value.unwrap_or(0), ..plain };
-    let mut write = WriteJob { fresh: false, superseded, ..job(key, version) };
+    let mut write = job(key, version).into_repair().with_superseded(superseded);
     if key.keyspace == CARTS {
         write.policy = formed(1, (1, 1, 1)).keyspaces[&CARTS].policy();
     }

@@ -5,7 +5,6 @@ use crate::index::digest::{Age, BucketDigests, Range};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Batch, Read as _, Store, StoreStats, Visit};
-use crate::protocol::job::WriteJob;
 use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use crate::replica::{find, merge_writes};
 use crate::testing::{Disk, FakeResolver, PARTITION_BITS, job, key, version};
@@ -14,7 +13,7 @@ fn filled() -> Disk {
     let disk = Disk::default();
     for i in 1..200 {
         let version = Version { epoch: Epoch(i % 7), ..version(1, i, Hlc(i), Some("v")) };
-        let jobs = [WriteJob { fresh: false, ..job(&key(&format!("key {i}")), version) }];
+        let jobs = [job(&key(&format!("key {i}")), version).into_repair()];
         assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     }
     disk
@@ -136,7 +135,7 @@ fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
     let good = whole.record(&key("key 77")).versions()[0].clone();
     let place = key("key 77").place(PARTITION_BITS);
     // Repeat a write to load the record's metadata into the cache. Then delete the record directly from the store.
-    let again = [WriteJob { fresh: false, ..job(&key("key 77"), good) }];
+    let again = [job(&key("key 77"), good).into_repair()];
     assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).0, [WriteOutcome::Stored]);
     disk.apply(vec![Change::Delete { table: Table::Records, key: lost.into() }], Durability::Sync).unwrap();
     assert_eq!(kept_digests(&disk, place.partition), kept_digests(&whole, place.partition), "the loss is silent");
@@ -194,7 +193,7 @@ impl crate::port::Read for Busy<'_> {
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         self.0.scan(table, start, end, visit)?;
         let at = 1_000 + self.0.stats().batches;
-        let jobs = [WriteJob { fresh: false, ..job(&self.1, version(2, at, Hlc(at), Some("later"))) }];
+        let jobs = [job(&self.1, version(2, at, Hlc(at), Some("later"))).into_repair()];
         assert_eq!(merge_writes(self.0.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
         Ok(())
     }
@@ -234,7 +233,7 @@ fn a_scan_names_the_partition_key_with_the_most_bytes() {
     let disk = filled();
     for at in 1..=3 {
         let item = Key { sort_key: vec![at as u8].into(), ..key("key 7") };
-        let jobs = [WriteJob { fresh: false, ..job(&item, version(2, at, Hlc(at), Some("v"))) }];
+        let jobs = [job(&item, version(2, at, Hlc(at), Some("v"))).into_repair()];
         merge_writes(disk.ports(&FakeResolver::Work), &jobs);
     }
     let widest = scan_from(&disk, key("key 7").place(PARTITION_BITS).partition, 0).widest.unwrap();

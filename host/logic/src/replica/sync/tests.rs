@@ -37,7 +37,7 @@ fn keys_of(keyspace: KeyspaceId) -> impl Iterator<Item = Key> {
 fn job_of(key: &Key, node: u64, at: u64, epoch: u64) -> WriteJob {
     let value = format!("{at:0100}");
     let version = Version { epoch: Epoch(epoch), ..version(node, at, Hlc(at), Some(&value)) };
-    WriteJob { fresh: false, durability: Durability::Os, ..job(key, version) }
+    job(key, version).into_repair().with_durability(Durability::Os)
 }
 
 fn write(disk: &Disk, jobs: &[WriteJob]) {
@@ -50,7 +50,7 @@ fn merge(disk: &Disk, records: Vec<(Key, Record)>) {
     let state = formed(1, (1, 1, 1));
     let jobs = records.into_iter().flat_map(|(key, record)| {
         let policy = state.keyspaces[&key.keyspace].policy();
-        let of = move |version| WriteJob { fresh: false, policy, durability: Durability::Os, ..job(&key, version) };
+        let of = move |version| WriteJob { policy, ..job(&key, version).into_repair().with_durability(Durability::Os) };
         record.into_versions().into_iter().map(of)
     });
     write(disk, &jobs.collect::<Vec<_>>());
@@ -212,7 +212,7 @@ fn costs(count: usize, changes: usize) {
     let mut bytes = 0;
     for (i, key) in keys.iter().step_by(count / changes).enumerate() {
         let (job, disk) = (job_of(key, 2, (1 << 40) + i as u64, 2), if i % 2 == 0 { &a } else { &b });
-        bytes += record_bytes(key, &Record::of(job.version.clone())) as u64;
+        bytes += record_bytes(key, &Record::of(job.write.version.clone())) as u64;
         write(disk, &[job]);
     }
     let (end, stats) = undisturbed((&a, &b), Age::Closed);
@@ -248,7 +248,7 @@ fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
         let sort_key = Bytes::from(format!("{i}"));
         Key { keyspace: crate::testing::LWW, partition_key: partition_key.clone(), sort_key }
     };
-    let job = |i: u64| WriteJob { durability: Durability::Os, ..job(&item(i), version(1, i, Hlc(i), Some(""))) };
+    let job = |i: u64| job(&item(i), version(1, i, Hlc(i), Some(""))).with_durability(Durability::Os);
     let (few, many) = (Disk::default(), Disk::default());
     write(&few, &[job(ITEMS + 1)]);
     write(&many, &(1..=ITEMS).map(job).collect::<Vec<_>>());

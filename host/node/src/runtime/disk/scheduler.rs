@@ -166,7 +166,7 @@ impl KeyspaceQueue {
         while self.waiting.front().is_some_and(is_late) {
             refused.extend(self.pop());
         }
-        let keyspace = self.waiting.front().filter(|first| is_slow(first))?.job.key.keyspace;
+        let keyspace = self.waiting.front().filter(|first| is_slow(first))?.job.write.key.keyspace;
         let (writes, input_bytes) = self.next_turn(now);
         self.stage = Stage::Running { writes: writes.len() };
         *self.dry_run_writes.lock() = Some(writes);
@@ -178,7 +178,8 @@ impl KeyspaceQueue {
         let (mut writes, mut bytes, mut cost) = (Vec::<WriteJob>::new(), 0, Duration::ZERO);
         for write in self.waiting.iter().take(DRY_RUN_WRITES_MAX) {
             // One call merges all puts of a key.
-            let shares_call = write.is_merged() && writes.iter().any(|earlier| earlier.key == write.job.key);
+            let shares_call =
+                write.is_merged() && writes.iter().any(|earlier| earlier.write.key == write.job.write.key);
             if write.is_late(now) || (cost >= SLICE_ALONE && !shares_call) || bytes >= self.turn_bytes {
                 break;
             }
@@ -242,7 +243,7 @@ impl WriteScheduler {
     /// Queues a write, or gives it back to be committed at once. It is given back if it runs no plugin and its keyspace
     /// has no queue.
     pub(super) fn submit(&mut self, now: Instant, write: QueuedWrite) -> Option<WriteJob> {
-        let keyspace = write.job.key.keyspace;
+        let keyspace = write.job.write.key.keyspace;
         if self.latest[0].is_some_and(|(latest, _)| latest != keyspace) {
             self.latest[1] = self.latest[0];
         }
@@ -255,7 +256,8 @@ impl WriteScheduler {
         let queue = self.queue(now, keyspace);
         queue.last_used = now;
         // Repairs and hints are not refused, because their senders limit them.
-        let is_full = write.job.fresh && limit.is_reached(queue.waiting.len(), queue.waiting_bytes);
+        let is_full =
+            write.job.write.origin.is_tentative() && limit.is_reached(queue.waiting.len(), queue.waiting_bytes);
         if is_full && write.needs_dry_run(now, queue.slowness) {
             self.refused.push(write.job);
         } else {
@@ -319,13 +321,13 @@ impl WriteScheduler {
             let started = queue.withdraw_dry_run();
             let rest = queue.waiting.split_off(started);
             // A put never overtakes a write of its key. That could also change the input of the running call.
-            let mut keys: BTreeSet<_> = queue.waiting.iter().map(|write| write.job.key.clone()).collect();
+            let mut keys: BTreeSet<_> = queue.waiting.iter().map(|write| write.job.write.key.clone()).collect();
             let mut bytes = 0;
             let unmerged_before = unmerged.len();
             for mut write in rest {
                 let must_go = self.is_draining && write.needs_dry_run(now, queue.slowness);
                 let has_waited = |time| write.is_merged() && (must_go || now >= write.queued_at + time);
-                let is_first = keys.insert(write.job.key.clone());
+                let is_first = keys.insert(write.job.write.key.clone());
                 let skips_merge =
                     is_first && has_waited(self.default_deadline / MERGE_WAIT_DIVISOR) && has_space(&write.job);
                 if skips_merge && bytes < TURN_BYTES_MAX && unmerged.len() < WRITES_MAX {

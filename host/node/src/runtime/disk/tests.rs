@@ -17,6 +17,7 @@ use mks_logic::protocol::job::{
     Apply, ApplyAction, BoundJob, JobId, MoveJob, MoveOutcome, MoveWork, PluginInput, PluginJob, PluginOutput, WriteJob,
 };
 use mks_logic::protocol::message::{Refused, WriteOutcome};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_os::clock::NodeClock;
 use mks_registry::Shadows;
 use std::collections::BTreeMap;
@@ -181,32 +182,26 @@ fn view(job: u64, keyspace: u8, until: MonoUs) -> Job {
 }
 
 fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
-    WriteJob {
-        job: JobId(job),
-        key: key(keyspace),
-        version: Version {
-            dot: Dot { counter: job, ..Dot::default() },
-            written: Hlc(job * 1_000),
-            epoch: Epoch(1),
-            expires_ms: 0,
-            digest: value_digest(Some(&large(job))),
-            value: Some(large(job)),
-            lineage: Lineage::NONE,
-            trail: None,
-        },
-        superseded: Context::default(),
-        allocate_dot: None,
-        fresh: true,
-        durability: Durability::Os,
-        policy: Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role, erases: false },
-        replaces: false,
-        restores: false,
-        required_dots: Vec::new(),
-        needs_original: false,
-        base_ballot: None,
-        apply: None,
-        receipt: None,
-    }
+    WriteJob::new(
+        JobId(job),
+        Write::new(
+            key(keyspace),
+            Version {
+                dot: Dot { counter: job, ..Dot::default() },
+                written: Hlc(job * 1_000),
+                epoch: Epoch(1),
+                expires_ms: 0,
+                digest: value_digest(Some(&large(job))),
+                value: Some(large(job)),
+                lineage: Lineage::NONE,
+                trail: None,
+            },
+            Context::default(),
+            WriteOrigin::Client,
+            Durability::Os,
+        ),
+        Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role, erases: false },
+    )
 }
 
 fn operation(job: u64, keyspace: u8, until: MonoUs) -> Job {

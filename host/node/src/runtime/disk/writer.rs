@@ -102,7 +102,7 @@ impl Writer {
     pub(super) fn run(mut self, parts: &DiskParts, queue: &Receiver<WriterInput>) {
         while self.receive(queue) {
             let (writes, hints) = self.next_group(parts);
-            let clients_write = writes.iter().any(|job| job.fresh);
+            let clients_write = writes.iter().any(|job| job.write.origin.is_tentative());
             let calls = PluginCalls::new(parts, Purpose::Commit(take(&mut self.memos)));
             // Commit writes before hints. Clients wait for every write, but for a hint only in a sloppy quorum.
             let keep_running = commit(parts, self.syncer.as_ref(), calls, &mut self.scheduler, writes)
@@ -204,9 +204,10 @@ impl Writer {
 /// Whether one call can still merge the record later, if this put becomes a sibling. A record that the cache does not
 /// know counts as empty. The commit adds it to the cache.
 fn has_space_for_sibling(parts: &DiskParts, job: &WriteJob) -> bool {
-    let known = parts.meta_cache.get(&job.key.engine_key(parts.partition_bits));
+    let known = parts.meta_cache.get(&job.write.key.engine_key(parts.partition_bits));
     let sizes = || known.iter().flat_map(|known| known.rows.iter()).map(|row| row.size as usize);
-    sizes().count() < UNMERGED_VERSIONS_MAX && sizes().sum::<usize>() + job.version.value_bytes() <= UNMERGED_BYTES_MAX
+    sizes().count() < UNMERGED_VERSIONS_MAX
+        && sizes().sum::<usize>() + job.write.version.value_bytes() <= UNMERGED_BYTES_MAX
 }
 
 fn refuse_as_busy(job: WriteJob) -> Done {
@@ -245,7 +246,7 @@ fn value_bytes(job: &Job) -> usize {
             apply.seen.iter().map(Version::value_bytes).sum::<usize>()
                 + apply.action.payload().map_or(0, |payload| payload.len())
         }
-        Job::Write(job) => job.version.value_bytes(),
+        Job::Write(job) => job.write.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
         _ => 0,
     }
@@ -255,7 +256,7 @@ fn value_bytes(job: &Job) -> usize {
 /// key is not in the metadata cache.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> Option<usize> {
     let Job::Write(job) = work else { return Some(0) };
-    let WriteJob { key, policy, .. } = &**job;
+    let (key, policy) = (&job.write.key, job.policy);
     if !policy.causal && policy.role == Role::Resolver {
         return Some(0);
     }
@@ -285,12 +286,13 @@ fn commit(
     // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
     let (outcomes, stats, replays) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
     let callers = group.iter().filter(|job| may_call_plugin(job));
-    let plugins: Vec<_> = callers.flat_map(|job| plugins_of(job).map(|plugin| (job.key.keyspace, plugin))).collect();
+    let plugins: Vec<_> =
+        callers.flat_map(|job| plugins_of(job).map(|plugin| (job.write.key.keyspace, plugin))).collect();
     let CallLog { took, conflicts, .. } = calls.into_log();
     scheduler.committed(Instant::now(), &plugins, &took);
     for (plugin, time) in took {
         let jobs = group.iter().filter(|job| plugins_of(job).any(|own| own == plugin));
-        let writes = jobs.map(|job| (&job.key, job.policy.role));
+        let writes = jobs.map(|job| (&job.write.key, job.policy.role));
         let conflicts = conflicts.get(&plugin).map_or(&[][..], Vec::as_slice);
         for (keyspace, work) in shares::divide(writes, parts.partition_bits, conflicts, time) {
             parts.metrics.traffic.plugin(keyspace, work);

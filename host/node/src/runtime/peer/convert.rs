@@ -18,6 +18,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::port::Durability;
 use mks_logic::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::{self as wire, PeerKey, PeerMessage, found, written};
 
@@ -29,28 +30,7 @@ pub struct Malformed(&'static str);
 #[must_use]
 pub fn to_wire(message: Message) -> PeerMessage {
     let (tag, body) = match message {
-        Message::Write {
-            tag,
-            key,
-            version,
-            superseded,
-            fresh,
-            ordered,
-            restores,
-            ring_digest,
-            durability,
-            receipt,
-            repeated_in,
-        } => {
-            let record = Record::of(version).with_superseded(&superseded).encode();
-            let sync = durability == Durability::Sync;
-            let key = Some(key_to_wire(key));
-            let ring_digest = ring_digest.0;
-            let receipt = receipt.map(|id| id.0);
-            let direct = wire::Write { repeated_in: repeated_in.map(|epoch| epoch.0), ..wire::Write::default() };
-            let write = wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores, ..direct };
-            (tag, Body::Write(write))
-        }
+        Message::Write { tag, ring_digest, write } => (tag, Body::Write(write_to_wire(ring_digest, write))),
         Message::Relay { coordinator, next, write } => return relay_to_wire(coordinator, &next, *write),
         Message::Dedup { tag, key, id, claim, epoch } => {
             let key = Some(key_to_wire(key));
@@ -98,6 +78,23 @@ pub fn to_wire(message: Message) -> PeerMessage {
         Message::Voted { tag, vote } => (tag, paxos::vote_to_wire(vote)),
     };
     PeerMessage { tag: tag.0, body: Some(body) }
+}
+
+fn write_to_wire(ring_digest: RingDigest, write: Write) -> wire::Write {
+    let Write { key, version, superseded, origin, durability, receipt, restores } = write;
+    wire::Write {
+        key: Some(key_to_wire(key)),
+        record: Record::of(version).with_superseded(&superseded).encode(),
+        fresh: origin.is_new(),
+        ordered: origin == WriteOrigin::Ordered,
+        repeated_in: if let WriteOrigin::Repeat { epoch } = origin { Some(epoch.0) } else { None },
+        sync: durability == Durability::Sync,
+        ring_digest: ring_digest.0,
+        receipt: receipt.map(|id| id.0),
+        restores,
+        relay_to: Vec::new(),
+        coordinator: None,
+    }
 }
 
 fn relay_to_wire(coordinator: NodeId, next: &[NodeId], write: Message) -> PeerMessage {
@@ -166,38 +163,20 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
     }
 }
 
-fn write_from_wire(tag: Tag, write: wire::Write) -> Result<Message, Malformed> {
-    let wire::Write {
-        key,
-        record,
-        fresh,
-        sync,
-        ring_digest,
-        ordered,
-        receipt,
-        restores,
-        relay_to,
-        coordinator,
-        repeated_in,
-    } = write;
-    let durability = if sync { Durability::Sync } else { Durability::Os };
-    let key = key_from_wire(key)?;
-    let (version, superseded) = single_version(&record)?;
-    let (ring_digest, receipt) = (RingDigest(ring_digest), receipt.map(ReceiptId));
-    let repeated_in = repeated_in.map(Epoch);
-    let write = Message::Write {
-        tag,
-        key,
-        version,
-        superseded,
-        fresh,
-        ordered,
-        restores,
-        ring_digest,
-        durability,
-        receipt,
-        repeated_in,
+fn write_from_wire(tag: Tag, sent: wire::Write) -> Result<Message, Malformed> {
+    let origin = match (sent.repeated_in, sent.fresh, sent.ordered) {
+        (Some(epoch), ..) => WriteOrigin::Repeat { epoch: Epoch(epoch) },
+        (None, true, false) => WriteOrigin::Client,
+        (None, true, true) => WriteOrigin::Ordered,
+        (None, false, _) => WriteOrigin::Repair,
     };
+    let durability = if sent.sync { Durability::Sync } else { Durability::Os };
+    let key = key_from_wire(sent.key)?;
+    let (version, superseded) = single_version(&sent.record)?;
+    let (receipt, restores) = (sent.receipt.map(ReceiptId), sent.restores);
+    let write = Write { key, version, superseded, origin, durability, receipt, restores };
+    let write = Message::Write { tag, ring_digest: RingDigest(sent.ring_digest), write };
+    let wire::Write { coordinator, relay_to, .. } = sent;
     match coordinator.map(NodeId) {
         None if relay_to.is_empty() => Ok(write),
         None => Err(Malformed("a relayed write without its coordinator")),
@@ -366,33 +345,14 @@ mod tests {
         let request = sample_request(&key);
         let superseded: Context = [4, 6, 7].map(|counter| Dot { counter, ..version.dot }).into_iter().collect();
         let mut samples = dedup_messages(tag, &key, &version).to_vec();
+        let write =
+            |origin, durability| Write::new(key.clone(), version.clone(), superseded.clone(), origin, durability);
+        let restoring =
+            Write { receipt: Some(ReceiptId(9)), restores: true, ..write(WriteOrigin::Ordered, Durability::Sync) };
+        let others = [WriteOrigin::Client, WriteOrigin::Repeat { epoch: Epoch(7) }, WriteOrigin::Repair];
+        let writes = others.map(|origin| write(origin, Durability::Os)).into_iter().chain([restoring]);
+        samples.extend(writes.map(|write| Message::Write { tag, ring_digest: RingDigest(8), write }));
         samples.extend([
-            Message::Write {
-                tag,
-                key: key.clone(),
-                version: version.clone(),
-                superseded: Context::default(),
-                fresh: true,
-                ordered: true,
-                restores: true,
-                ring_digest: RingDigest(8),
-                durability: Durability::Sync,
-                receipt: Some(ReceiptId(9)),
-                repeated_in: None,
-            },
-            Message::Write {
-                tag,
-                key: key.clone(),
-                version: version.clone(),
-                superseded: superseded.clone(),
-                fresh: false,
-                ordered: false,
-                restores: false,
-                ring_digest: RingDigest::default(),
-                durability: Durability::Os,
-                receipt: None,
-                repeated_in: Some(Epoch(7)),
-            },
             Message::StoreHint {
                 tag,
                 owner: NodeId(3),

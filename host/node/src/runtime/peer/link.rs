@@ -383,6 +383,7 @@ mod tests {
     use mks_logic::port::Durability;
     use mks_logic::protocol::answer::Answer;
     use mks_logic::protocol::message::Tag;
+    use mks_logic::protocol::write::{Write, WriteOrigin};
     use prost::Message as _;
 
     /// Builds a replica write whose partition key and sort key have the maximum length.
@@ -399,21 +400,9 @@ mod tests {
             lineage: Lineage::NONE,
             trail: None,
         };
-        let (superseded, ring_digest, durability) = (Context::default(), RingDigest(u32::MAX), Durability::Sync);
-        let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));
-        Message::Write {
-            tag,
-            key,
-            version,
-            superseded,
-            fresh,
-            ordered,
-            restores: true,
-            ring_digest,
-            durability,
-            receipt,
-            repeated_in: None,
-        }
+        let write = Write::new(key, version, Context::default(), WriteOrigin::Ordered, Durability::Sync);
+        let write = Write { receipt: Some(ReceiptId(u64::MAX)), restores: true, ..write };
+        Message::Write { tag: Tag(u64::MAX), ring_digest: RingDigest(u32::MAX), write }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::message::{Message, PageOutcome, ReadOutcome, WriteOutcome};
 use mks_logic::protocol::page::Listed;
+use mks_logic::protocol::write::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A message of this size or more is large. It occupies a link of 10 Mbit/s for 13 ms.
@@ -53,9 +54,8 @@ impl OutboxSize {
 pub(super) fn message_bytes(message: &Message) -> usize {
     let value = |version: &Version| version.value.as_ref().map_or(0, Bytes::len);
     64 + match message {
-        Message::Write { version, superseded, .. } | Message::StoreHint { version, superseded, .. } => {
-            value(version) + superseded.bytes()
-        }
+        Message::Write { write: Write { version, superseded, .. }, .. }
+        | Message::StoreHint { version, superseded, .. } => value(version) + superseded.bytes(),
         Message::Found { outcome: ReadOutcome::Record(record), .. }
         | Message::Written { outcome: WriteOutcome::DedupAnswer(Some((_, record))), .. } => {
             record.versions().iter().map(value).sum::<usize>() + record.superseded().bytes()

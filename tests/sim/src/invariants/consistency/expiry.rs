@@ -39,7 +39,7 @@ impl Invariant for Expiry {
     }
 
     fn committed(&mut self, _sim: &SimState, _node: NodeId, group: &[WriteJob]) -> Verdict {
-        for version in group.iter().map(|job| &job.version).filter(|version| version.is_touched()) {
+        for version in group.iter().map(|job| &job.write.version).filter(|version| version.is_touched()) {
             self.touched.extend(version.value.as_deref().map(number));
             self.stored.extend(version.expires_ms.checked_sub(TOUCHED_MS).map(|touch| (touch, version.timestamp())));
         }

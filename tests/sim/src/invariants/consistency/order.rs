@@ -16,6 +16,7 @@ use mks_logic::model::version::Version;
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::{Done, Job, JobId, Outcome};
 use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a write, as (coordinator, id of the coordinator's process, index of the key, written value). Written
@@ -166,11 +167,21 @@ impl Invariant for Order {
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects.iter().filter(|_| applies(sim)) {
             match effect {
-                Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, to } => {
+                Effect::Send {
+                    message:
+                        Message::Write {
+                            tag,
+                            write: Write { key, version, origin: WriteOrigin::Client | WriteOrigin::Ordered, .. },
+                            ..
+                        },
+                    to,
+                } => {
                     self.record_write(sim, [node, *to], AckId::Peer(*tag), key, version)?;
                 }
-                Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
-                    self.record_write(sim, [node; 2], AckId::Disk(job.job), &job.key, &job.version)?;
+                Effect::Disk(Job::Write(job))
+                    if job.write.origin.is_tentative() && job.write.version.dot.node == node =>
+                {
+                    self.record_write(sim, [node; 2], AckId::Disk(job.job), &job.write.key, &job.write.version)?;
                 }
                 _ => {}
             }

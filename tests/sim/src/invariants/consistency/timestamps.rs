@@ -51,19 +51,20 @@ impl Invariant for Timestamps {
             return Ok(());
         }
         for job in group {
-            let key = job.key.engine_key(PARTITION_BITS);
+            let key = job.write.key.engine_key(PARTITION_BITS);
             let disk = &sim.machine(node).disk;
             // Skip corrupted records and records of dropped keyspaces. Such records lose versions, so their timestamps
             // may decrease.
-            if sim.excuses(Excuse::DamagedCopy, disk.was_corrupted(&key)) || sim.log.state.is_dropped(job.key.keyspace)
+            if sim.excuses(Excuse::DamagedCopy, disk.was_corrupted(&key))
+                || sim.log.state.is_dropped(job.write.key.keyspace)
             {
                 continue;
             }
             let latest = disk.synced_record(&key).latest().unwrap_or_default();
             let known = self.synced.entry((node, key)).or_default();
-            let position = sim.keys.iter().position(|key| *key == job.key);
+            let position = sim.keys.iter().position(|key| *key == job.write.key);
             if latest < *known && !sim.excuses(Excuse::Purged, position.is_some_and(|at| sim.is_purged(at, *known))) {
-                return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.key));
+                return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.write.key));
             }
             *known = latest;
         }

@@ -44,7 +44,7 @@ impl Invariant for ChosenValues {
     }
 
     fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
-        group.iter().try_for_each(|job| self.check(sim, node, &job.key))
+        group.iter().try_for_each(|job| self.check(sim, node, &job.write.key))
     }
 
     fn register_replied(&mut self, sim: &SimState, event: &RegisterEvent) -> Verdict {

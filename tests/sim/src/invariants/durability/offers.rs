@@ -5,8 +5,10 @@ use crate::sim_state::SimState;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::event::Effect;
-use mks_logic::protocol::job::{Job, WriteJob};
+use mks_logic::protocol::job::Job;
 use mks_logic::protocol::message::{Message, PaxosAsk};
+use mks_logic::protocol::write::Write;
+use mks_logic::protocol::write::WriteOrigin;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -16,7 +18,7 @@ pub(crate) struct Offers {
 }
 
 impl Offers {
-    fn check_write(&self, sim: &SimState, node: NodeId, WriteJob { key, version, .. }: &WriteJob) -> Verdict {
+    fn check_write(&self, sim: &SimState, node: NodeId, Write { key, version, .. }: &Write) -> Verdict {
         sim.count_checks(1);
         let machine = sim.machine(node);
         let state = &machine.state;
@@ -51,7 +53,9 @@ impl Invariant for Offers {
                     let known = self.purged.entry((key.clone(), version.written)).or_default();
                     *known = base.purged.written.max(*known);
                 }
-                Effect::Disk(Job::Write(job)) if job.base_ballot.is_some() => self.check_write(sim, node, job)?,
+                Effect::Disk(Job::Write(job)) if matches!(job.write.origin, WriteOrigin::Offer { .. }) => {
+                    self.check_write(sim, node, &job.write)?
+                }
                 _ => {}
             }
         }

@@ -84,7 +84,7 @@ impl Invariant for TombstoneGc {
         if self.purged.is_empty() || !sim.log.state.has_living(node) {
             return Ok(());
         }
-        for key in group.iter().map(|job| &job.key) {
+        for key in group.iter().map(|job| &job.write.key) {
             let purged = sim.keys.iter().position(|known| known == key).and_then(|at| self.purged.get(&at));
             let record = sim.machine(node).disk.record(&key.engine_key(PARTITION_BITS));
             if let Some(purged) = purged.into_iter().flatten().find(|purged| brings_back(sim, &record, purged)) {

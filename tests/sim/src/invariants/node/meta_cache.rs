@@ -41,7 +41,7 @@ impl Invariant for MetaCache {
     }
 
     fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
-        group.iter().try_for_each(|job| check_key(sim, node, &job.key))
+        group.iter().try_for_each(|job| check_key(sim, node, &job.write.key))
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {

@@ -22,6 +22,7 @@ use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::request::{Origin, Request};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_logic::replica::SIBLINGS_MAX;
 use std::collections::BTreeMap;
 
@@ -347,22 +348,18 @@ impl Restore {
         }
         let policy = world.sim.log.state.keyspaces[&key.keyspace].policy();
         for owner in world.sim.owners(key) {
-            let jobs = record.versions().iter().map(|version| WriteJob {
-                job: JobId(u64::MAX),
-                key: key.clone(),
-                version: version.clone(),
-                superseded: record.superseded().clone(),
-                allocate_dot: None,
-                fresh: false,
-                durability: Durability::Sync,
-                policy,
-                replaces: false,
-                restores: false,
-                required_dots: Vec::new(),
-                needs_original: false,
-                base_ballot: None,
-                apply: None,
-                receipt: None,
+            let jobs = record.versions().iter().map(|version| {
+                WriteJob::new(
+                    JobId(u64::MAX),
+                    Write::new(
+                        key.clone(),
+                        version.clone(),
+                        record.superseded().clone(),
+                        WriteOrigin::Repair,
+                        Durability::Sync,
+                    ),
+                    policy,
+                )
             });
             let jobs: Vec<WriteJob> = jobs.collect();
             mks_logic::replica::merge_writes(world.sim.machine(owner).ports(), &jobs);

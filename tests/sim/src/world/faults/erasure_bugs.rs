@@ -7,13 +7,14 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::protocol::job::WriteJob;
 use mks_logic::protocol::message::WriteOutcome;
+use mks_logic::protocol::write::WriteOrigin;
 
 impl World {
     /// Returns false if the owner acknowledges the write without storing it.
     pub(crate) fn mutate_erasure(&self, job: &mut WriteJob) -> bool {
-        let version = &mut job.version;
+        let version = &mut job.write.version;
         match self.sim.plan.mutation {
-            Some(Mutation::DeleteUnordered) if version.is_tombstone() => job.fresh = false,
+            Some(Mutation::DeleteUnordered) if version.is_tombstone() => job.write.origin = WriteOrigin::Repair,
             Some(Mutation::BirthLost) => version.lineage.born = Hlc::ZERO,
             Some(Mutation::MarkerUnrepaired) => return !Version::is_marker(version.dot),
             Some(Mutation::ExpiredCompetes) => version.lineage.expired_by = Hlc::from_ms(1),

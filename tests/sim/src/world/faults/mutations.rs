@@ -14,6 +14,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Lineage;
 use mks_logic::port::{Durability, Finding, Merged, Store};
 use mks_logic::protocol::job::{ApplyAction, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
+use mks_logic::protocol::write::WriteOrigin;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ impl World {
             return BTreeMap::new();
         }
         let machine = self.sim.machine(id);
-        let keys = group.iter().map(|job| job.key.engine_key(machine.state.partition_bits));
+        let keys = group.iter().map(|job| job.write.key.engine_key(machine.state.partition_bits));
         keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
@@ -108,24 +109,24 @@ impl World {
         let joined = self.sim.plan.workload.is_joined();
         if joined && self.sim.plan.mutation == Some(Mutation::JoinNewTimestamp) {
             let now_us = self.sim.now_us;
-            job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
+            job.write.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
         // These injected bugs apply a causal write twice, which deduplication would prevent. Disable deduplication by
         // removing the operation's id (`receipt`) from the disk write.
         let twice = [Mutation::NoReceipts, Mutation::NoPutReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
-            job.receipt = None;
+            job.write.receipt = None;
         }
-        job.restores &= self.sim.plan.mutation != Some(Mutation::RestoreLimited);
-        if self.sim.plan.mutation == Some(Mutation::CutoffLost) && job.version.is_tombstone() {
-            job.version.lineage = Lineage::NONE;
+        job.write.restores &= self.sim.plan.mutation != Some(Mutation::RestoreLimited);
+        if self.sim.plan.mutation == Some(Mutation::CutoffLost) && job.write.version.is_tombstone() {
+            job.write.version.lineage = Lineage::NONE;
         }
-        match (self.sim.plan.mutation, job.version.touched_at()) {
+        match (self.sim.plan.mutation, job.write.version.touched_at()) {
             (Some(Mutation::TouchByClock), Some(at)) => {
-                job.version.written = at;
-                job.version.dot.node = NodeId(0);
+                job.write.version.written = at;
+                job.write.version.dot.node = NodeId(0);
             }
-            (Some(Mutation::TouchLost), Some(_)) => job.version.dot.incarnation.0 = 0,
+            (Some(Mutation::TouchLost), Some(_)) => job.write.version.dot.incarnation.0 = 0,
             _ => {}
         }
         let Some(apply) = &mut job.apply else { return };
@@ -134,7 +135,7 @@ impl World {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
                 // This injected bug stores a CRDT operation twice. The replica would reject the second copy, whose
                 // timestamp is not newer. So mark both as repairs, which skip that check.
-                job.fresh = false;
+                job.write.origin = WriteOrigin::Repair;
                 job.allocate_dot = clock_ms;
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -142,12 +143,12 @@ impl World {
             }
             Some(Mutation::ApplyBlind) => {
                 let machine = self.machine(id);
-                let held = machine.disk.record(&job.key.engine_key(machine.state.partition_bits));
-                job.superseded.unite(&held.context());
+                let held = machine.disk.record(&job.write.key.engine_key(machine.state.partition_bits));
+                job.write.superseded.unite(&held.context());
             }
             Some(Mutation::ApplyUnread) => {
                 apply.seen.clear();
-                job.superseded = Context::default();
+                job.write.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
                 // Injected bug: a retry applies a CRDT operation again. The retry does not carry the operation, so use

@@ -26,6 +26,7 @@ use mks_logic::model::version::Version;
 use mks_logic::port::Durability;
 use mks_logic::protocol::job::Draft;
 use mks_logic::protocol::message::{Message, PaxosAsk, Tag};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use std::ops::Range;
 
 /// The tickets that these clients use.
@@ -40,16 +41,8 @@ fn repair(key: Key, version: Version) -> Message {
     let durability = Durability::Os;
     Message::Write {
         tag: Tag(0),
-        key,
-        version,
-        superseded,
-        fresh: false,
-        ordered: false,
-        restores: false,
         ring_digest,
-        durability,
-        receipt: None,
-        repeated_in: None,
+        write: Write::new(key, version, superseded, WriteOrigin::Repair, durability),
     }
 }
 

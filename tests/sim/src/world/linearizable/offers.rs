@@ -4,6 +4,7 @@ use crate::world::World;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::job::{GcJob, GcWork, Job, MoveJob, MoveWork, ScrubJob, ScrubWork, WriteJob};
 use mks_logic::protocol::message::{Message, PaxosAsk, WriteOutcome};
+use mks_logic::protocol::write::WriteOrigin;
 
 impl World {
     /// Counts an offer that reaches an owner.
@@ -17,7 +18,9 @@ impl World {
 
     /// Counts the offers of a group commit by their outcomes.
     pub(crate) fn count_committed_offers(&mut self, group: &[WriteJob], outcomes: &[WriteOutcome]) {
-        for (_, outcome) in group.iter().zip(outcomes).filter(|(job, _)| job.base_ballot.is_some()) {
+        for (_, outcome) in
+            group.iter().zip(outcomes).filter(|(job, _)| matches!(job.write.origin, WriteOrigin::Offer { .. }))
+        {
             self.report.count_offer(match outcome {
                 WriteOutcome::Stored => "stored",
                 WriteOutcome::StaleTimestamp { .. } => "on a stale base",
@@ -35,7 +38,8 @@ impl World {
                 | Job::Move(MoveJob { work: MoveWork::Drop { .. }, .. })
                 | Job::Scrub(ScrubJob { work: ScrubWork::Restore { .. }, .. })
         );
-        let has_offers = || self.sim.machine(id).waiting.iter().any(|write| write.base_ballot.is_some());
+        let has_offers =
+            || self.sim.machine(id).waiting.iter().any(|write| matches!(write.write.origin, WriteOrigin::Offer { .. }));
         if removes && !self.sim.plan.is_only_ill && has_offers() {
             self.commit(id);
         }

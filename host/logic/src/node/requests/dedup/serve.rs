@@ -7,12 +7,13 @@ use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version};
 use crate::node::shared::jobs::JobFor;
-use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Node, Step};
 use crate::port::Durability;
 use crate::protocol::event::Effect;
+use crate::protocol::job::WriteJob;
 use crate::protocol::job::{Apply, ApplyAction, Job, ReceiptJob};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::write::{Write, WriteOrigin};
 
 /// What a coordinator asks a replica in a [`Message::Dedup`].
 pub(crate) struct DedupAsk {
@@ -57,8 +58,9 @@ impl Node {
         let version =
             Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None, lineage, trail: None };
         let apply = Some(Apply::new(ApplyAction::Dedup));
-        let write = OwnerWrite::plain(key, version, Context::default(), false, Durability::Os);
-        self.write_local(step, origin, OwnerWrite { apply, receipt: Some(id), ..write }, policy);
+        let write = Write::new(key, version, Context::default(), WriteOrigin::Repair, Durability::Os);
+        let job = WriteJob::new(self.new_job(origin), Write { receipt: Some(id), ..write }, policy);
+        self.write_local(step, WriteJob { apply, ..job });
         Ok(())
     }
 

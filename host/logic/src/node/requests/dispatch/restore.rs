@@ -55,7 +55,7 @@ impl OpKind {
     /// The key of an operation that this node runs against the key's owners.
     fn key(&self) -> Option<&Key> {
         match self {
-            Self::Write { op, .. } => Some(&op.key),
+            Self::Write { op, .. } => Some(&op.write.key),
             Self::Read(op) => Some(&op.key),
             Self::Dedup(op) => Some(&op.key),
             Self::Peek(peek) => Some(&peek.key),

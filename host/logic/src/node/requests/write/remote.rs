@@ -3,7 +3,6 @@
 //! They get it as a repair. As a client's write, a later timestamp from afar could make the coordinator raise that of a
 //! version that local clients have already read and replaced.
 
-use super::{owner_write, write_message};
 use crate::cluster::Nodes;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
@@ -30,7 +29,7 @@ impl Node {
             owners.rotate_left(rotation);
             let mut ranked = self.view.rank(step.now.mono_us, owners, Work::Read).best_first();
             if let Some(first) = ranked.next() {
-                let write = Box::new(write_message(tag, owner_write(op, false), op.ring_digest));
+                let write = Box::new(Message::Write { tag, ring_digest: op.ring_digest, write: op.as_repair() });
                 self.send(step, first, Message::Relay { coordinator: me, next: ranked.collect(), write });
             }
         }
@@ -49,7 +48,9 @@ impl Node {
     /// Passes a write on to the owners in `next`, and serves it for its coordinator. If one of them misses it, the
     /// coordinator stores a hint.
     pub(crate) fn serve_relay(&mut self, step: &mut Step<'_>, coordinator: NodeId, next: &[NodeId], write: Message) {
-        if !matches!(write, Message::Write { fresh: false, .. }) || !self.view.state.has_living(coordinator) {
+        if !matches!(&write, Message::Write { write, .. } if !write.origin.is_new())
+            || !self.view.state.has_living(coordinator)
+        {
             self.stats.invalid_messages += 1;
             return;
         }

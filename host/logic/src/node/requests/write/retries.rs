@@ -8,6 +8,7 @@ use crate::node::Node;
 use crate::node::shared::clocks::ClockReading;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
+use crate::protocol::write::WriteOrigin;
 
 impl Node {
     /// Whether this node can send a client's write in `epoch`: owners accept it, and this process knows its ring.
@@ -23,21 +24,21 @@ impl Node {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
                 apply.action = ApplyAction::Rewrite(dot);
             }
-        } else if op.version.is_touched() {
+        } else if op.write.version.is_touched() {
             // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
-        } else if op.policy.causal && op.superseded.covers(dot) {
+        } else if op.policy.causal && op.write.superseded.covers(dot) {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
             // earlier dot.
         } else if self.can_write_in(epoch) {
-            op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
+            op.resume(Version { dot, written, epoch, expires_ms, ..op.write.version.clone() }, ordered);
             op.supersede_skipped(skipped);
         } else {
             // The first attempt's epoch is over. So write a new version, with a later timestamp that wins over the
             // first attempt.
             let written = self.timestamp(now, written);
-            let dot = if op.policy.causal { dot } else { op.version.dot };
-            op.resume(Version { dot, written, ..op.version.clone() }, false);
+            let dot = if op.policy.causal { dot } else { op.write.version.dot };
+            op.resume(Version { dot, written, ..op.write.version.clone() }, false);
             op.supersede_skipped(skipped);
         }
     }
@@ -51,21 +52,22 @@ impl Node {
     ) -> Result<(), OpError> {
         let Version { dot, written, epoch, .. } = *stored;
         // The owner has no value if a later write has superseded it.
-        let expires_ms = if stored.is_tombstone() { op.version.expires_ms } else { stored.expires_ms };
-        let version = Version { dot, written, epoch, expires_ms, ..op.version.clone() };
+        let expires_ms = if stored.is_tombstone() { op.write.version.expires_ms } else { stored.expires_ms };
+        let version = Version { dot, written, epoch, expires_ms, ..op.write.version.clone() };
         if epoch > self.view.state.epoch {
             // This node does not know the ring of that epoch. Owners that are too far ahead make the write restart.
             let written = self.timestamp(now, written);
-            op.resume(Version { written, epoch: op.version.epoch, ..version }, false);
+            op.resume(Version { written, epoch: op.write.version.epoch, ..version }, false);
         } else if self.can_write_in(epoch) {
             op.began = op.began.min(epoch);
             op.resume(version, false);
         } else {
             // In a later epoch, the version could come back after tombstone GC has purged its delete. So it keeps its
             // own, for which fallback nodes take no hints.
-            op.repeated_in = Some(self.view.state.epoch);
+            op.write.origin = WriteOrigin::Repeat { epoch: self.view.state.epoch };
+            op.write.receipt = None;
             op.sloppy = false;
-            op.restart(version, self.replica_set(now.mono_us, &op.key, false, op.options)?);
+            op.restart(version, self.replica_set(now.mono_us, &op.write.key, false, op.options)?);
         }
         Ok(())
     }

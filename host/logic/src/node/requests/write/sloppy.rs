@@ -93,10 +93,10 @@ impl Node {
 
     fn send_to_fallback(&mut self, step: &mut Step<'_>, tag: Tag, node: NodeId, owner: NodeId) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let key = op.key.clone();
-        let version = op.version.clone();
-        let superseded = op.superseded.clone();
-        let durability = op.durability;
+        let key = op.write.key.clone();
+        let version = op.write.version.clone();
+        let superseded = op.write.superseded.clone();
+        let durability = op.write.durability;
         let ring_digest = op.ring_digest;
         if node != self.view.me {
             self.send(step, node, Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability });

@@ -6,9 +6,10 @@ use crate::model::id::Key;
 use crate::model::record::Record;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
-use crate::node::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
+use crate::node::subsystems::local_store::{admit_key, submit_repairs};
 use crate::port::Durability;
 use crate::protocol::message::Tag;
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::vec::Vec;
 
 impl AntiEntropy {
@@ -42,14 +43,14 @@ impl AntiEntropy {
             // Flush the records received for a partition move. The sender deletes its own copy once this node reports
             // that it has the partition.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
-            let replaces = neighbors.scrub.distrusts(place);
             let all = record.versions().len();
-            let writes = OwnerWrite::of_record(cx.view.state.epoch, &key, record, durability);
+            let mut writes = Write::repairs_of(cx.view.state.epoch, &key, record, durability);
             left_out += all - writes.len();
             jobs += writes.len();
-            for write in writes {
-                submit_write(cx, neighbors.acceptor, JobFor::Sync(tag), OwnerWrite { replaces, ..write }, policy);
+            if neighbors.scrub.distrusts(place) {
+                writes.iter_mut().for_each(|write| write.origin = WriteOrigin::Correction);
             }
+            submit_repairs(cx, neighbors.acceptor, JobFor::Sync(tag), writes, policy);
         }
         (jobs, left_out)
     }

@@ -1,7 +1,6 @@
 //! Delivers stored hints to their owners, one batch (*window*) at a time, and removes each acknowledged hint.
 
 use super::{CountState, DeliveryPhase, HintJobFor, HintMeta, HintNeighbors, HintQueue, Hints, WINDOW_MIN};
-use crate::cluster::RingDigest;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
 use crate::node::SHORT_RETRY_DIVISOR;
@@ -10,12 +9,14 @@ use crate::node::shared::jobs::JobFor;
 use crate::node::shared::stats::{Cause, HintDropped};
 use crate::node::shared::view::NodeView;
 use crate::node::subsystems::Subsystem;
-use crate::node::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
+use crate::node::subsystems::local_store::{admit_key, submit_write};
 use crate::port::Durability;
 use crate::protocol::event::Effect;
+use crate::protocol::job::WriteJob;
 use crate::protocol::job::{Hint, HintCount, HintId, HintWork};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::reach::Reach;
+use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -127,33 +128,19 @@ impl Hints {
             queue.sent.insert(tag, kept);
             self.tags.insert(tag, (owner, to));
             // The owner must fsync the write before acknowledging, because this node then deletes the hint.
-            let fresh = false;
-            let ordered = false;
-            let ring_digest = RingDigest::default();
-            let durability = Durability::Sync;
-            let Hint { key, version, superseded, .. } = hint;
+            let write = Write::new(hint.key, hint.version, hint.superseded, WriteOrigin::Repair, Durability::Sync);
             if to == cx.view.me {
-                local.push((tag, OwnerWrite::plain(key, version, superseded, fresh, durability)));
-                continue;
+                local.push((tag, write));
+            } else {
+                cx.out.push(Effect::Send { to, message: Message::repair(tag, write) });
             }
-            let message = Message::Write {
-                tag,
-                key,
-                version,
-                superseded,
-                fresh,
-                ordered,
-                restores: false,
-                ring_digest,
-                durability,
-                receipt: None,
-                repeated_in: None,
-            };
-            cx.out.push(Effect::Send { to, message });
         }
         for (tag, write) in local {
             match admit_key(cx, neighbors.moves, &write.key) {
-                Ok(policy) => submit_write(cx, neighbors.acceptor, JobFor::Own(tag), write, policy),
+                Ok(policy) => {
+                    let job = WriteJob::new(cx.new_job(JobFor::Own(tag)), write, policy);
+                    submit_write(cx, neighbors.acceptor, job);
+                }
                 Err(refused) => drop(self.on_answer(cx, tag, cx.view.me, &WriteOutcome::Refused(refused))),
             }
         }

@@ -10,7 +10,7 @@ use crate::node::test_cluster::TestCluster;
 use crate::port::{Durability, Read as _, StoreError, Table};
 use crate::protocol::answer::Answer;
 use crate::protocol::event::{Effect, Input, Ticket};
-use crate::protocol::job::{MoveOutcome, Outcome, WriteJob};
+use crate::protocol::job::{MoveOutcome, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -113,7 +113,7 @@ fn a_wide_partition_key_moves_in_bulk_although_it_has_new_writes_and_comparisons
     let write = |cluster: &TestCluster, id: u64, name: &str, items: core::ops::Range<u64>| {
         let item = |i: u64| {
             let item = Key { sort_key: Bytes::from(format!("{i:04}")), ..key(name) };
-            WriteJob { fresh: false, ..job(&item, version(1, i + 1, Hlc(i + 1), Some("value"))) }
+            job(&item, version(1, i + 1, Hlc(i + 1), Some("value"))).into_repair()
         };
         drop(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &items.map(item).collect::<Vec<_>>()));
     };
@@ -225,7 +225,7 @@ fn alter(cluster: &mut TestCluster, keyspace: KeyspaceId, copies: u8) {
 /// Stores a write of an earlier epoch on node 4 only.
 fn write_alone(cluster: &TestCluster, key: &Key, at: u64) {
     let version = Version { epoch: Epoch(cluster.state.epoch.0 - 3), ..version(4, at, Hlc(at), Some("v")) };
-    let jobs = [WriteJob { fresh: false, ..job(key, version) }];
+    let jobs = [job(key, version).into_repair()];
     assert_eq!(merge_writes(cluster.disk(4).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
 }
 

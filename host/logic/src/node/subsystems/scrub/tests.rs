@@ -14,7 +14,6 @@ use crate::node::test_cluster::TestCluster;
 use crate::port::{Change, Durability, Store, StoreError, Table};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::{Input, Ticket};
-use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -36,7 +35,7 @@ fn equal(limits: &Limits) -> TestCluster {
     for i in 0..KEYS {
         let version = Version { epoch: cluster.state.epoch, ..version(1, 1 + i, Hlc(10 + i), Some("v")) };
         for id in 1..=3 {
-            let jobs = [WriteJob { fresh: false, ..job(&key(&format!("key {i}")), version.clone()) }];
+            let jobs = [job(&key(&format!("key {i}")), version.clone()).into_repair()];
             assert_eq!(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
         }
     }

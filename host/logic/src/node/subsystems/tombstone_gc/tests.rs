@@ -10,10 +10,12 @@ use crate::model::version::Version;
 use crate::node::test_cluster::TestCluster;
 use crate::port::Durability;
 use crate::protocol::event::{Input, Ticket};
-use crate::protocol::job::{HintWork, JobId, WriteJob};
+use crate::protocol::job::{HintWork, JobId};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::write::Write;
+use crate::protocol::write::WriteOrigin;
 use crate::replica::{hint, merge_writes};
 use crate::testing::{FakeResolver, PARTITION_BITS, TALLIES, job, key, version};
 use alloc::vec::Vec;
@@ -82,7 +84,7 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
     let (epoch, timestamp) = (cluster.state.epoch, Hlc::from_ms(cluster.now.wall_ms));
     let jobs = |timestamp, value: Option<&str>| {
         let version = Version { epoch, ..version(1, 1 + timestamp % 2, Hlc(timestamp), value) };
-        [WriteJob { fresh: false, ..job(&key("k"), version) }]
+        [job(&key("k"), version).into_repair()]
     };
     for id in 1..=3 {
         assert!(
@@ -103,7 +105,7 @@ fn the_tombstones_of_earlier_processes_are_purged_without_a_further_write() {
     let written = Hlc::from_ms(cluster.now.wall_ms - 60_000);
     let tombstone = Version { epoch: cluster.state.epoch, ..version(1, 1, written, None) };
     for id in 1..=3 {
-        let jobs = [WriteJob { fresh: false, ..job(&key("k"), tombstone.clone()) }];
+        let jobs = [job(&key("k"), tombstone.clone()).into_repair()];
         assert!(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &jobs).0[0].is_stored());
     }
     epochs(&mut cluster, 6);
@@ -140,21 +142,13 @@ fn late_copies_of_closed_epochs_are_refused_and_new_writes_need_later_timestamps
     epochs(&mut cluster, 2);
     let closed = cluster.state.closed();
     assert!(closed.epoch > Epoch(0) && closed.clock > Hlc::ZERO);
-    let mut send = |version: Version, fresh| {
+    let mut send = |version: Version, origin| {
         let (key, superseded, durability) = (key("k"), Context::default(), Durability::Os);
         let ring_digest = cluster.state.ring_digest();
         let message = Message::Write {
             tag: Tag(7),
-            key,
-            version,
-            superseded,
-            fresh,
-            ordered: false,
-            restores: false,
             ring_digest,
-            durability,
-            receipt: None,
-            repeated_in: None,
+            write: Write::new(key, version, superseded, origin, durability),
         };
         cluster.feed(NodeId(1), Input::Peer { from: NodeId(2), clock: closed.clock.into(), message });
         let answers = core::mem::take(&mut cluster.wire).into_iter();
@@ -167,10 +161,10 @@ fn late_copies_of_closed_epochs_are_refused_and_new_writes_need_later_timestamps
     let of = |epoch, timestamp| Version { epoch, ..version(2, 9, timestamp, Some("late")) };
     let refused = WriteOutcome::Refused(Refused::Closed);
     let (now, above) = (Epoch(closed.epoch.0 + 2), closed.clock.next());
-    assert_eq!(send(of(closed.epoch, above), false), refused, "of a closed epoch");
-    assert_eq!(send(of(now, closed.clock), false), refused, "of a clock that was set back");
-    assert_eq!(send(of(now, closed.clock), true), WriteOutcome::StaleTimestamp { latest: closed.clock });
-    assert_eq!(send(of(now, above), true), WriteOutcome::Stored);
+    assert_eq!(send(of(closed.epoch, above), WriteOrigin::Repair), refused, "of a closed epoch");
+    assert_eq!(send(of(now, closed.clock), WriteOrigin::Repair), refused, "of a clock that was set back");
+    assert_eq!(send(of(now, closed.clock), WriteOrigin::Client), WriteOutcome::StaleTimestamp { latest: closed.clock });
+    assert_eq!(send(of(now, above), WriteOrigin::Client), WriteOutcome::Stored);
 }
 
 #[test]

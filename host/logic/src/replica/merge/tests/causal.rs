@@ -9,6 +9,7 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::Policy;
 use crate::protocol::job::{ScrubOutcome, ScrubWork};
+use crate::protocol::write::WriteOrigin;
 use crate::testing::{CARTS, Disk, FakeResolver, PARTITION_BITS, allocated, formed, job, key, version};
 use proptest::prelude::*;
 
@@ -19,7 +20,7 @@ fn cart() -> Key {
 /// Builds a client's write at time `at`, as the coordinator passes it to its own store. The write has no dot yet.
 fn local_write(at: u64, value: &str, superseded: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
-    WriteJob { allocate_dot: Some(at), superseded: superseded.clone(), policy: policy(), ..job(&cart(), version) }
+    WriteJob { allocate_dot: Some(at), policy: policy(), ..job(&cart(), version).with_superseded(superseded.clone()) }
 }
 
 fn policy() -> Policy {
@@ -28,9 +29,9 @@ fn policy() -> Policy {
 
 /// Returns a copy of a write with its dot filled in. The other owners receive the write in this form, from the
 /// coordinator or from a hint.
-fn replicated(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
-    let mut job = WriteJob { allocate_dot: None, fresh, ..job.clone() };
-    job.version.dot.counter = counter;
+fn replicated(job: &WriteJob, counter: u64, origin: WriteOrigin) -> WriteJob {
+    let mut job = WriteJob { allocate_dot: None, ..job.clone().with_origin(origin) };
+    job.write.version.dot.counter = counter;
     job
 }
 
@@ -68,11 +69,11 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     commit_group(&here, std::slice::from_ref(&first));
     let second = local_write(20, "eggs", &read(&here).1);
     assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11)]);
-    assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
+    assert_eq!(commit_group(&there, &[replicated(&second, 11, WriteOrigin::Client)]), [WriteOutcome::Stored]);
     // "eggs" supersedes "milk", but arrived first. The late "milk" must be acknowledged, not rejected as stale, whether
     // it comes from the coordinator or from a hint.
-    for fresh in [true, false] {
-        assert_eq!(commit_group(&there, &[replicated(&first, 10, fresh)]), [WriteOutcome::Stored]);
+    for origin in [WriteOrigin::Client, WriteOrigin::Repair] {
+        assert_eq!(commit_group(&there, &[replicated(&first, 10, origin)]), [WriteOutcome::Stored]);
         assert_eq!(read(&there), read(&here));
     }
 }
@@ -82,7 +83,7 @@ fn a_delete_with_the_full_context_supersedes_all_siblings() {
     let disk = Disk::default();
     commit_group(&disk, &[local_write(10, "milk", &Context::default()), local_write(11, "eggs", &Context::default())]);
     let mut delete = local_write(20, "", &read(&disk).1);
-    delete.version = version(1, 0, Hlc(20), None);
+    delete.write.version = version(1, 0, Hlc(20), None);
     commit_group(&disk, &[delete]);
     assert_eq!(read(&disk).0, ["deleted"]);
 }
@@ -93,12 +94,12 @@ fn a_retimestamped_write_keeps_its_dot_and_earlier_contexts_cover_it() {
     let first = local_write(10, "milk", &Context::default());
     commit_group(&disk, std::slice::from_ref(&first));
     let seen = read(&disk).1;
-    let mut again = replicated(&first, 10, true);
-    again.version.written = Hlc(30);
+    let mut again = replicated(&first, 10, WriteOrigin::Client);
+    again.write.version.written = Hlc(30);
     assert_eq!(commit_group(&disk, std::slice::from_ref(&again)), [WriteOutcome::Stored]);
     assert_eq!(disk.record(&cart()).latest(), Some(Hlc(30)));
     assert_eq!(
-        commit_group(&disk, &[replicated(&first, 10, false)]),
+        commit_group(&disk, &[replicated(&first, 10, WriteOrigin::Repair)]),
         [WriteOutcome::Stored],
         "the older timestamp changes nothing"
     );
@@ -113,14 +114,14 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     let (disk, other) = (Disk::default(), Disk::default());
     let writes: Vec<WriteJob> = (10..13).map(|at| local_write(at, "v", &Context::default())).collect();
     commit_group(&disk, &writes);
-    commit_group(&other, &[replicated(&writes[0], 10, true)]);
+    commit_group(&other, &[replicated(&writes[0], 10, WriteOrigin::Client)]);
     disk.damage(&cart());
     disk.restart();
     let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
     // The restore lost the last two of three writes. Their dots must not be reused, even after a repair delivers the
     // first write again.
-    commit_group(&disk, &[replicated(&writes[0], 10, false)]);
+    commit_group(&disk, &[replicated(&writes[0], 10, WriteOrigin::Repair)]);
     assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50)]);
     assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51)]);
 }
@@ -230,8 +231,8 @@ proptest! {
         let replicate = |from: usize, to: usize| {
             let (versions, superseded) = disks[from].record(&cart()).into_parts();
             for version in versions {
-                let copy = WriteJob { superseded: superseded.clone(), ..job(&cart(), version) };
-                let copy = WriteJob { fresh: false, policy: policy(), ..copy };
+                let copy = job(&cart(), version).with_superseded(superseded.clone());
+                let copy = WriteJob { policy: policy(), ..copy.into_repair() };
                 assert_eq!(commit_group(&disks[to], &[copy]), [WriteOutcome::Stored]);
             }
         };
@@ -241,7 +242,7 @@ proptest! {
                 Act::Write { owner, saw } => {
                     let superseded = saw.map(|saw| contexts[saw].clone()).unwrap_or_default();
                     let mut write = local_write(at, &at.to_string(), &superseded);
-                    (write.version.dot.node, write.fresh) = (NodeId(1 + owner as u64), false);
+                    (write.write.version.dot.node, write.write.origin) = (NodeId(1 + owner as u64), WriteOrigin::Repair);
                     let outcomes = commit_group(&disks[owner], &[write]);
                     let WriteOutcome::DotAllocated(Allocated { counter, .. }) = outcomes[0] else { panic!("{outcomes:?}") };
                     let dot = Dot { node: NodeId(1 + owner as u64), counter, ..version(1, 0, Hlc(1), None).dot };
@@ -274,19 +275,19 @@ proptest! {
 #[test]
 fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let (here, there) = (Disk::default(), Disk::default());
-    let old = replicated(&local_write(10, "milk", &Context::default()), 10, false);
+    let old = replicated(&local_write(10, "milk", &Context::default()), 10, WriteOrigin::Repair);
     commit_group(&there, std::slice::from_ref(&old));
     commit_group(&here, std::slice::from_ref(&old));
     let seen = read(&here).1;
-    let one = replicated(&local_write(11, "eggs", &seen), 11, false);
-    let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
+    let one = replicated(&local_write(11, "eggs", &seen), 11, WriteOrigin::Repair);
+    let two = replicated(&local_write(12, "bread", &Context::default()), 12, WriteOrigin::Repair);
     commit_group(&here, &[one.clone(), two.clone()]);
     // Deliver only the second sibling, as if the first had been lost. It must be refused, because it would delete the
     // old value that both siblings replace.
-    let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
+    let last = WriteJob { required_dots: vec![one.write.version.dot], ..two.with_superseded(seen) };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);
-    let first = WriteJob { superseded: Context::default(), ..one };
+    let first = one.with_superseded(Context::default());
     assert_eq!(commit_group(&there, &[first, last]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!(read(&there), read(&here));
     assert_eq!(read(&there).0, ["eggs", "bread"]);
@@ -294,7 +295,7 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
 
 /// Commits a version, and returns the coordinators of the concurrent writes that the commit finds.
 fn concurrent(disk: &Disk, version: Version, superseded: Context) -> Vec<u64> {
-    let write = WriteJob { fresh: false, superseded, policy: policy(), ..job(&cart(), version) };
+    let write = WriteJob { policy: policy(), ..job(&cart(), version).into_repair().with_superseded(superseded) };
     let found = merge_writes(disk.ports(&FakeResolver::Work), &[write]).1.concurrent;
     found.iter().flat_map(|writes| &writes.coordinators).map(|node| node.0).collect()
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::cluster::Shadow;
 use crate::port::StoreError;
+use crate::protocol::write::WriteOrigin;
 use crate::replica::shadow::{Findings, ReplayLog};
 use crate::testing::{FIRST_PLUGIN, LWW, LWW_PLUGIN, Tallies};
 
@@ -35,8 +36,9 @@ proptest! {
         let (one, other) = (Disk::default(), Disk::default());
         let mut log = ReplayLog::default();
         log.set_shadows(&shadows());
-        let jobs: Vec<WriteJob> = writes.iter().map(|(name, node, written, fresh)| {
-            WriteJob { fresh: *fresh, ..put(&format!("k{name}"), *node, *written) }
+        let jobs: Vec<WriteJob> = writes.iter().map(|(name, node, written, is_new)| {
+            let origin = if *is_new { WriteOrigin::Client } else { WriteOrigin::Repair };
+            put(&format!("k{name}"), *node, *written).with_origin(origin)
         }).collect();
         for (i, group) in jobs.chunks(size).enumerate() {
             let error = (breaks && i == 1).then(|| StoreError::Io("injected failure".into()));
@@ -72,7 +74,7 @@ fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let sample = &findings.samples[0];
     assert_eq!((&sample.key, sample.versions_all), (&key("a"), 2));
     let sampled: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.shadow)).collect();
-    assert_eq!(sampled, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
+    assert_eq!(sampled, [(jobs[0].write.version.dot, 10, false, true), (jobs[2].write.version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
     // Write to a key that already has a stored version. The shadow resolver's test report must show both versions in
     // its example conflict.

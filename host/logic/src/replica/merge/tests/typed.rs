@@ -24,14 +24,19 @@ fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     let apply = Some(Apply { seen: seen.versions().to_vec(), ..Apply::new(action) });
     let policy = formed(1, (1, 1, 1)).keyspaces[&TALLIES].policy();
     let superseded = seen.context();
-    WriteJob { allocate_dot: Some(at), superseded, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
+    WriteJob {
+        allocate_dot: Some(at),
+        policy,
+        apply,
+        ..job(&tally(), version(1, 0, Hlc(at), None)).with_superseded(superseded)
+    }
 }
 
 /// Builds the write that replicates the result of the CRDT operation `job` to another owner.
 fn replicated(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
     let WriteOutcome::Applied { version, superseded, .. } = outcome else { panic!("{outcome:?}") };
     let (version, superseded) = (Version::clone(version), superseded.clone());
-    WriteJob { version, superseded, allocate_dot: None, apply: None, ..job.clone() }
+    WriteJob { allocate_dot: None, apply: None, ..job.clone().with_version(version).with_superseded(superseded) }
 }
 
 /// Returns the dot counter that was allocated to each applied CRDT operation.
@@ -86,13 +91,11 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     // Node 2 coordinates a concurrent operation, whose CRDT state becomes a sibling on the second owner.
     let state = Some("2/2/7 x");
-    let theirs = WriteJob { superseded: there.record(&tally()).context(), ..operate(12, "", &Record::default()) };
+    let theirs = operate(12, "", &Record::default()).with_superseded(there.record(&tally()).context());
     let theirs = WriteJob {
         allocate_dot: None,
         apply: None,
-        superseded: Context::default(),
-        version: version(2, 7, Hlc(9), state),
-        ..theirs
+        ..theirs.with_superseded(Context::default()).with_version(version(2, 7, Hlc(9), state))
     };
     assert_eq!(commit_group(&there, std::slice::from_ref(&theirs)), [WriteOutcome::Stored]);
     assert_eq!(lines(&there).len(), 2, "siblings are kept, and no plugin ran");
@@ -122,8 +125,7 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
     let strange = WriteJob {
         allocate_dot: None,
         apply: None,
-        version: version(2, 1, Hlc(5), Some("no state")),
-        ..operate(5, "", &nothing)
+        ..operate(5, "", &nothing).with_version(version(2, 1, Hlc(5), Some("no state")))
     };
     assert_eq!(commit_group(&disk, &[strange]), [WriteOutcome::Stored]);
     let outcomes = commit_group(&disk, &[operate(30, "b", &nothing)]);
@@ -151,13 +153,13 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
 }
 
 fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
-    WriteJob { receipt: Some(ReceiptId(id)), ..job }
+    job.with_receipt(ReceiptId(id))
 }
 
 /// Sends a deduplication query, which asks whether the replica has stored an operation.
 fn dedup(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
     let apply = Some(Apply::new(ApplyAction::Dedup));
-    let job = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
+    let job = WriteJob { apply, allocate_dot: None, ..operate(1, "", &Record::default()).into_repair() };
     match commit_group(disk, &[with_receipt(job, id)]).remove(0) {
         WriteOutcome::DedupAnswer(known) => known,
         other => panic!("{other:?}"),
@@ -190,7 +192,7 @@ fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));
     let apply = Some(Apply::new(ApplyAction::Dedup));
-    let asks = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
+    let asks = WriteJob { apply, allocate_dot: None, ..operate(1, "", &Record::default()).into_repair() };
     let first = with_receipt(operate(10, "a", &Record::default()), 7);
     let outcomes = commit_group(&disk, &[first, with_receipt(asks, 7)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Store), WriteOutcome::Refused(Refused::Store)]);
@@ -205,7 +207,7 @@ fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record
     let seen = seen.versions().to_vec();
     let keeps_expiry = expires_ms.is_none();
     job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, ..Apply::new(action) });
-    job.version.expires_ms = expires_ms.unwrap_or_default();
+    job.write.version.expires_ms = expires_ms.unwrap_or_default();
     job
 }
 
@@ -245,7 +247,7 @@ fn an_operation_that_is_concurrent_with_a_delete_does_not_bring_the_value_back()
     let (here, there) = (Disk::default(), Disk::default());
     write(&here, 10, add("a"), None);
     let mut concurrent = write_at(25, add("b"), None, &here.record(&tally()));
-    concurrent.version.dot.node = NodeId(2);
+    concurrent.write.version.dot.node = NodeId(2);
     let outcome = commit_group(&there, std::slice::from_ref(&concurrent)).remove(0);
     write(&here, 20, ApplyAction::Delete, None);
     commit_group(&here, &[replicated(&concurrent, &outcome)]);
@@ -295,7 +297,7 @@ fn a_failed_attempt_of_a_restore_removes_no_later_operation() {
     };
     let (here, there) = (Disk::default(), Disk::default());
     let mut failed = restore_at(90);
-    failed.version.dot.node = NodeId(2);
+    failed.write.version.dot.node = NodeId(2);
     let outcome = commit_group(&there, std::slice::from_ref(&failed)).remove(0);
     write(&here, 10, add("a"), None);
     commit_group(&here, &[restore_at(30)]);

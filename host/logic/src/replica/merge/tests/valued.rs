@@ -11,12 +11,12 @@ use alloc::collections::BTreeMap;
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
     let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger, erases: false };
     let mut job = job(&key("k"), version(node, written, Hlc(written), words));
-    job.key.keyspace = WORDS;
+    job.write.key.keyspace = WORDS;
     WriteJob { policy, ..job }
 }
 
 fn held(disk: &Disk) -> Vec<Version> {
-    disk.record(&words(1, 1, None).key).into_versions()
+    disk.record(&words(1, 1, None).write.key).into_versions()
 }
 
 fn shown(disk: &Disk) -> Vec<String> {
@@ -36,8 +36,8 @@ proptest! {
         let mut jobs: Vec<WriteJob> = Vec::new();
         for (i, (node, written, text)) in writes.iter().enumerate() {
             let mut job = as_repair(words(*node, *written, Some(text)));
-            job.version.dot.counter = i as u64 + 1;
-            job.version.epoch = Epoch(epochs[i]);
+            job.write.version.dot.counter = i as u64 + 1;
+            job.write.version.epoch = Epoch(epochs[i]);
             jobs.push(job);
         }
         jobs.extend(deleted.map(|written| as_repair(words(9, written, None))));
@@ -49,7 +49,7 @@ proptest! {
         }
         let replicate = |to: usize, from: usize| {
             for version in held(&owners[from]) {
-                commit_group(&owners[to], FakeResolver::Work, &[WriteJob { version, ..jobs[0].clone() }]);
+                commit_group(&owners[to], FakeResolver::Work, &[jobs[0].clone().with_version(version)]);
             }
         };
         for job in jobs.iter().rev().step_by(2) {
@@ -80,14 +80,14 @@ fn a_merge_gets_the_latest_timestamp_and_a_superset_keeps_its_dot() {
     assert_eq!((merged.written, merged.dot.node.0, shown(&disk)), (Hlc(6), 0, vec!["a b".to_owned()]));
     assert!(merged.is_intact());
     assert_eq!(commit_group(&disk, FakeResolver::Work, std::slice::from_ref(&last)).0, [WriteOutcome::Stored]);
-    assert_eq!(held(&disk), [last.version]);
+    assert_eq!(held(&disk), [last.write.version]);
 }
 
 #[test]
 fn a_delete_that_the_resolver_keeps_wins_and_stays() {
     let disk = Disk::default();
     commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a")), words(2, 6, None), words(1, 8, Some("b"))]);
-    assert_eq!(held(&disk), [words(2, 6, None).version]);
+    assert_eq!(held(&disk), [words(2, 6, None).write.version]);
     assert_eq!(commit_group(&disk, FakeResolver::Work, &[words(3, 9, Some("c"))]).1.written, 0);
 }
 
@@ -116,9 +116,9 @@ fn a_write_is_refused_if_the_value_to_merge_with_is_damaged() {
     commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a"))]);
     // Corrupt the stored record, but keep its cached metadata intact. The next write then notices the corruption only
     // when it reads the stored value.
-    let meta = MetaCache::get(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
-    disk.damage(&words(1, 5, None).key);
-    MetaCache::put(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS), meta);
+    let meta = MetaCache::get(&disk, &words(1, 5, None).write.key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
+    disk.damage(&words(1, 5, None).write.key);
+    MetaCache::put(&disk, &words(1, 5, None).write.key.engine_key(crate::testing::PARTITION_BITS), meta);
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[words(2, 6, Some("b"))]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }

@@ -7,7 +7,7 @@ const ITEMS: u64 = 6_000;
 const BYTES_MAX: usize = 5_000;
 
 fn newer(item: u64, at: u64) -> WriteJob {
-    job_of(&item_job(item).key, 2, (1 << 40) + at, 2)
+    job_of(&item_job(item).write.key, 2, (1 << 40) + at, 2)
 }
 
 fn owner_of(items: impl Iterator<Item = u64>) -> Disk {
@@ -42,7 +42,7 @@ fn any_differences_cost_a_few_reads_of_the_bucket() {
             let (end, stats) = run((&a, &b), (session, action), BYTES_MAX, &mut |_| true).unwrap();
             let read = a.scanned().max(b.scanned());
             assert!(end == End::Repaired && read < 4 * ITEMS, "{step_a}, {step_b}: {read} read, {stats:?}");
-            assert!((1..=ITEMS).step_by(step_a).all(|item| !b.record(&item_job(item).key).is_empty()));
+            assert!((1..=ITEMS).step_by(step_a).all(|item| !b.record(&item_job(item).write.key).is_empty()));
             assert!(hands_over || equal(&a, &b));
         }
     }
@@ -73,13 +73,14 @@ fn sessions_that_are_always_interrupted_reach_each_record() {
     assert!(equal(&a, &b));
 
     write(&b, &[newer(1, 0)]);
-    let in_the_middle = Section { after: item_job(3_000).key.engine_key(PARTITION_BITS).into(), ..whole_bucket() };
+    let in_the_middle =
+        Section { after: item_job(3_000).write.key.engine_key(PARTITION_BITS).into(), ..whole_bucket() };
     run((&a, &b), splitting(1_000, Some(in_the_middle)), BYTES_MAX, &mut |_| true);
     assert!(equal(&a, &b), "a session that ends has also compared the records before its start");
 }
 
 fn whole_bucket() -> Section {
-    Section::whole(item_job(1).key.place(PARTITION_BITS).bucket)
+    Section::whole(item_job(1).write.key.place(PARTITION_BITS).bucket)
 }
 
 #[test]
@@ -96,7 +97,7 @@ fn writes_in_flight_cost_no_read_and_hide_no_difference() {
         })
         .unwrap();
         assert_eq!((end, a.scanned() + b.scanned() > 0), (End::Repaired, has_missed_a_write));
-        assert!(!b.record(&item_job(1).key).is_empty());
+        assert!(!b.record(&item_job(1).write.key).is_empty());
     }
 }
 

@@ -7,6 +7,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::port::{Durability, Policy};
 use mks_logic::protocol::job::{Apply, JobId};
+use mks_logic::protocol::write::{Write, WriteOrigin};
 
 const SLOW: (KeyspaceId, ResolverHash) = (KeyspaceId(1), ResolverHash([1; 32]));
 const PLAIN: (KeyspaceId, ResolverHash) = (KeyspaceId(2), ResolverHash([2; 32]));
@@ -29,32 +30,26 @@ fn write(arrival: u64, of: (KeyspaceId, ResolverHash), role: Role) -> QueuedWrit
 
 fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob {
     let (dot, epoch) = (Dot::default(), Epoch(1));
-    WriteJob {
-        job: JobId(1),
-        key: Key { keyspace, partition_key: "k".into(), sort_key: "".into() },
-        version: Version {
-            dot,
-            written: Hlc(1),
-            epoch,
-            expires_ms: 0,
-            digest: 0,
-            value: None,
-            lineage: Lineage::NONE,
-            trail: None,
-        },
-        superseded: Context::default(),
-        allocate_dot: None,
-        fresh: true,
-        durability: Durability::Os,
-        policy: Policy { resolver, causal: false, role, erases: false },
-        replaces: false,
-        restores: false,
-        required_dots: Vec::new(),
-        needs_original: false,
-        base_ballot: None,
-        apply: None,
-        receipt: None,
-    }
+    WriteJob::new(
+        JobId(1),
+        Write::new(
+            Key { keyspace, partition_key: "k".into(), sort_key: "".into() },
+            Version {
+                dot,
+                written: Hlc(1),
+                epoch,
+                expires_ms: 0,
+                digest: 0,
+                value: None,
+                lineage: Lineage::NONE,
+                trail: None,
+            },
+            Context::default(),
+            WriteOrigin::Client,
+            Durability::Os,
+        ),
+        Policy { resolver, causal: false, role, erases: false },
+    )
 }
 
 /// Simulates one second with a backlog of writes that each take `cost` on the writer. Returns the number of
@@ -135,7 +130,7 @@ fn the_oldest_write_is_tracked_and_draining_skips_the_pause() {
 fn put(id: u64, key: &'static str, queued_at: Instant) -> QueuedWrite {
     let mut put = QueuedWrite { queued_at, ..write(id, SLOW, Role::WriteMerger) };
     put.job.job = JobId(id);
-    put.job.key.partition_key = key.into();
+    put.job.write.key.partition_key = key.into();
     put
 }
 
@@ -157,7 +152,7 @@ fn start(dry_run: &DryRun) -> Vec<u64> {
 
 /// Returns the writes that are stored unmerged, and those that are refused. The key `full` has no space.
 fn shed(scheduler: &mut WriteScheduler, now: Instant) -> (Vec<u64>, Vec<u64>) {
-    let unmerged = scheduler.shed(now, |job| job.key.partition_key != "full");
+    let unmerged = scheduler.shed(now, |job| job.write.key.partition_key != "full");
     assert!(unmerged.iter().all(|job| job.policy.resolver == ResolverHash::NONE));
     (ids(&unmerged), ids(&scheduler.take_refused()))
 }
