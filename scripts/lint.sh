@@ -93,7 +93,7 @@ cmd_lint() {
   rustfmt --edition 2024 --check examples/yjs/src/lib.rs tests/cluster/tests/languages/sources/automerge/lib.rs
   step "shellcheck"
   shellcheck -x dev .ci/run .github/as-root scripts/*.sh tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,checksums,check-archive,commands.sh} deploy/debian/p* \
-    deploy/kubernetes/{kube-local,commands.sh} examples/json-merge/measure.sh host/toolchain/src/wrapper.sh
+    deploy/kubernetes/{kube-local,commands.sh} examples/json-merge/measure.sh host/wasm/toolchain/src/wrapper.sh
   step "actionlint"
   run_actionlint
   cmd_docs

@@ -19,25 +19,25 @@ const CRATE_LINES_MAX: usize = 28_000;
 const LARGE_CRATE: &str = "host/logic";
 /// The crates of this workspace that each crate may depend on, without their prefix `mks-`.
 const EDGES: [(&str, &str); 25] = [
-    ("host/pacing", ""),
+    ("host/base/pacing", ""),
     ("host/logic", "pacing"),
-    ("host/store", "logic"),
-    ("host/sandbox", "laws logic"),
-    ("host/toolchain", ""),
-    ("host/builtin", "sandbox toolchain"),
+    ("host/storage/store", "logic"),
+    ("host/wasm/sandbox", "laws logic"),
+    ("host/wasm/toolchain", ""),
+    ("host/wasm/builtin", "sandbox toolchain"),
     ("proto", ""),
-    ("host/tls", "proto"),
-    ("host/backup", "logic pacing tls"),
-    ("host/os", "logic tls"),
-    ("host/format", "guest-sdk logic proto"),
-    ("host/epoch-log", "format logic os pacing"),
-    ("host/registry", "epoch-log format logic os pacing proto sandbox"),
-    ("host/node", "epoch-log format logic os pacing proto registry sandbox tls"),
-    ("host/settings", "backup epoch-log format logic node os proto tls"),
-    ("host/admin", "backup epoch-log format logic node os pacing proto registry sandbox tls"),
-    ("host/http", "admin format logic node os proto tls"),
+    ("host/base/tls", "proto"),
+    ("host/storage/backup", "logic pacing tls"),
+    ("host/node/os", "logic tls"),
+    ("host/node/format", "guest-sdk logic proto"),
+    ("host/node/epoch-log", "format logic os pacing"),
+    ("host/node/registry", "epoch-log format logic os pacing proto sandbox"),
+    ("host/node/runtime", "epoch-log format logic os pacing proto registry sandbox tls"),
+    ("host/node/settings", "backup epoch-log format logic node os proto tls"),
+    ("host/node/admin", "backup epoch-log format logic node os pacing proto registry sandbox tls"),
+    ("host/node/http", "admin format logic node os proto tls"),
     (
-        "host/server",
+        "host/node/server",
         "admin backup epoch-log format http logic node os pacing proto registry sandbox settings store tls",
     ),
     ("host/client", "pacing proto tls"),
@@ -56,17 +56,17 @@ const PLUGIN_CRATES: [&str; 7] =
     ["blake3", "chacha20poly1305", "lz4_flex", "mks-json-text", "regress", "serde_json", "xxhash-rust"];
 /// Crates that are heavy or hard to replace, and the only crates of this workspace that may depend on them.
 const DOORS: [(&str, &[&str]); 13] = [
-    ("wasmtime", &["host/sandbox"]),
-    ("fjall", &["host/store"]),
-    ("rocksdb", &["host/store"]),
+    ("wasmtime", &["host/wasm/sandbox"]),
+    ("fjall", &["host/storage/store"]),
+    ("rocksdb", &["host/storage/store"]),
     (
         "tonic",
         &[
-            "host/format",
-            "host/node",
-            "host/admin",
-            "host/http",
-            "host/server",
+            "host/node/format",
+            "host/node/runtime",
+            "host/node/admin",
+            "host/node/http",
+            "host/node/server",
             "host/client",
             "host/bench",
             "host/cli",
@@ -74,14 +74,14 @@ const DOORS: [(&str, &[&str]); 13] = [
             "tests/cluster",
         ],
     ),
-    ("openraft", &["host/epoch-log"]),
-    ("axum", &["host/http", "operator"]),
+    ("openraft", &["host/node/epoch-log"]),
+    ("axum", &["host/node/http", "operator"]),
     ("kube", &["operator"]),
     ("k8s-openapi", &["operator"]),
-    ("rustls", &["host/tls"]),
-    ("object_store", &["host/backup"]),
-    ("rcgen", &["host/tls"]),
-    ("argon2", &["host/node"]),
+    ("rustls", &["host/base/tls"]),
+    ("object_store", &["host/storage/backup"]),
+    ("rcgen", &["host/base/tls"]),
+    ("argon2", &["host/node/runtime"]),
     ("foca", &["host/logic"]),
 ];
 
@@ -97,7 +97,7 @@ fn read(path: &Path) -> String {
 /// Directories with a Cargo.toml, relative to the root.
 fn crates() -> Vec<String> {
     let mut found = vec!["guest-sdk".to_owned(), "operator".to_owned(), "proto".to_owned()];
-    for parent in ["guest-sdk", "host", "plugins", "tests"] {
+    for parent in ["guest-sdk", "host", "host/base", "host/storage", "host/wasm", "host/node", "plugins", "tests"] {
         for entry in std::fs::read_dir(root().join(parent)).expect("the folder exists").flatten() {
             if entry.path().join("Cargo.toml").is_file() {
                 found.push(format!("{parent}/{}", entry.file_name().display()));

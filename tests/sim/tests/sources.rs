@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub(crate) fn fresh() -> u64 {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     // The shift leaves space for any number of seeds after the first.
-    digest(&root, &["host/pacing", "host/logic", "tests/sim"]) >> 1
+    digest(&root, &["host/base/pacing", "host/logic", "tests/sim"]) >> 1
 }
 
 /// Lists the Rust files and the manifests below `folder`, in a fixed order. Paths are relative to `root`.
