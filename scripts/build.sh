@@ -10,7 +10,7 @@ dev_packages=(--workspace --exclude mks-operator)
 # Cargo derives the features of a crate from the selected packages, and includes their dev-dependencies if it builds a
 # test. So the profile dev selects the packages of `./dev test` and one small test, and both commands share every crate.
 build_mks() {
-  local profile=$1 selection=(-p mks)
+  local profile=$1 selection=(-p mks-cli)
   if [ "$profile" = dev ]; then
     selection=("${dev_packages[@]}" --bin mks --test arch)
     has_rocksdb || want_rocksdb

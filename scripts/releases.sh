@@ -30,14 +30,15 @@ cached_binary() { echo "$CARGO_TARGET_DIR/released/$1/${3:-mks}-$2"; }
 
 # Builds the binary that `cached_binary` names for the same arguments, unless it exists. Other build output is deleted.
 build_release() {
-  local binary work program=${3:-mks}
+  local binary work program=${3:-mks} crate=host/cli
   binary=$(cached_binary "$@") work="$CARGO_TARGET_DIR/released/$1/work"
   [ ! -x "$binary" ] || return 0
   need_toolchain
   step "building $program of the release $1 ($2); this is needed once"
+  [ "$program" = mks ] || crate=operator
   mkdir -p "$work/source"
   git archive "$1" | tar -x -C "$work/source"
-  (cd "$work/source" && CARGO_TARGET_DIR="$work/target" bounded "$build_timeout" cargo build --locked -p "$program" --profile "$2") ||
+  (cd "$work/source/$crate" && CARGO_TARGET_DIR="$work/target" bounded "$build_timeout" cargo build --locked --profile "$2") ||
     die "the build of $1 failed; see above"
   mv "$(CARGO_TARGET_DIR="$work/target" built_in "$2")/$program" "$binary"
   rm -rf "$work"

@@ -36,7 +36,7 @@ enable_rocksdb() {
   have c++ || missing+=(g++)
   has_libclang || missing+=(libclang-dev)
   [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
-  rocksdb_flags=(--features mks/rocksdb)
+  rocksdb_flags=(--features mks-cli/rocksdb)
 }
 
 rocksdb_from_source() {

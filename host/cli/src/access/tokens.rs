@@ -5,10 +5,10 @@ use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::units;
 use clap::Subcommand;
-use mks::security::bearer::token_id;
 use mks_client::{Client, Retry};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::{AccountRequest, CreateTokenRequest, RevokeTokenRequest, TokenInfo, TokenSettings};
+use mks_runtime::security::bearer::token_id;
 use serde_json::{Value, json};
 use std::time::Duration;
 

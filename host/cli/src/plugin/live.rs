@@ -12,7 +12,6 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::stream;
-use mks::net::INSTALL_TIMEOUT;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::alter_plugin_request::Change;
@@ -20,6 +19,7 @@ use mks_proto::v1::{
     AlterPluginRequest, InstallPluginProgress, InstallPluginRequest, ListPluginsRequest, ListPluginsResponse, Plugin,
     PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
+use mks_runtime::net::INSTALL_TIMEOUT;
 use mks_sandbox::check::Rigor;
 use mks_sandbox::parameters::Parameters;
 use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};

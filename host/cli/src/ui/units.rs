@@ -7,7 +7,7 @@ pub(crate) use mks_proto::moment;
 use std::time::Duration;
 
 /// The largest value size that a node can be configured to accept, in bytes.
-pub(crate) const VALUE_BYTES_MAX: u64 = mks::runtime::peer::VALUE_BYTES_MAX as u64;
+pub(crate) const VALUE_BYTES_MAX: u64 = mks_runtime::driver::peer::VALUE_BYTES_MAX as u64;
 
 /// Parses a duration, or `never`, which is returned as zero.
 ///

@@ -2,7 +2,7 @@
 //! covered by the recorded responses of a whole cluster.
 
 use super::Lines;
-use mks::observe::metrics::Metrics;
+use mks_runtime::observe::metrics::Metrics;
 
 pub(super) fn lines() -> Lines {
     let page = Metrics::new().encode();

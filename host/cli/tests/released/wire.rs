@@ -5,12 +5,12 @@
 //! Its Raft calls and log entries are replayed in [`super::epoch_log`].
 
 use super::releases;
-use mks::gossip::crypto::Decryptor;
-use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_format::keys::ClusterKeys;
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::{LoadReport, LoadReportRequest, PeerMessage, paxos, vote};
+use mks_runtime::driver::peer::convert::{from_wire, to_wire};
+use mks_runtime::gossip::crypto::Decryptor;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,5 @@
 //! The gRPC service `mks.v1.Access`: logins, and changes of users, roles and tokens.
 
-use mks::security::Caller;
-use mks::security::bearer::{NewToken, token_id};
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
 use mks_logic::cluster::{Entry, SERVING_LEVEL, State};
@@ -14,6 +11,9 @@ use mks_proto::v1::{
     CreateTokenRequest, ListAccessRequest, ListAccessResponse, LoginRequest, LoginResponse, RevokeTokenRequest,
     RoleGrants, TokenInfo, TokenSettings, UserInfo, UserSettings, WhoamiRequest, WhoamiResponse,
 };
+use mks_runtime::security::Caller;
+use mks_runtime::security::bearer::{NewToken, token_id};
+use mks_runtime::service::handle::Handle;
 use mks_tls::KeyId;
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};

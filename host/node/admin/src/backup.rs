@@ -1,8 +1,6 @@
 //! Reads the cluster for a backup, whether a command or this node's schedule writes the repository.
 
 use bytes::Bytes;
-use mks::service::handle::Handle;
-use mks::service::status::{cut_regions, diagnose, has_copies_in};
 use mks_backup::{BackupSource, Catalog, SourceError};
 use mks_format::fault::{Fault, Reason, Retry};
 use mks_logic::cluster::Region;
@@ -14,6 +12,8 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::pack::{Pack, Packed};
 use mks_logic::protocol::request::Request;
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status::{cut_regions, diagnose, has_copies_in};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

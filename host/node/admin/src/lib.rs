@@ -10,11 +10,11 @@ mod service;
 pub use access::AccessService;
 pub use service::AdminService;
 
-use mks::net::{CallLimits, RESTORE_BYTES_MAX};
-use mks::service::handle::Handle;
 use mks_proto::v1::access_server::AccessServer;
 use mks_proto::v1::admin_server::AdminServer;
 use mks_proto::v1::backup_server::BackupServer;
+use mks_runtime::net::{CallLimits, RESTORE_BYTES_MAX};
+use mks_runtime::service::handle::Handle;
 use tonic::service::Routes;
 
 /// The size limit of a message to the service `Access`. Clients can reach that service without a credential.

@@ -2,9 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use mks::service::handle::Handle;
-use mks::service::status::diagnose;
-use mks::service::stream::delivery::{RetryLimit, call_with_retries};
 use mks_format::fault::{Fault, Reason};
 use mks_logic::backup::{Attempt, KeyRestore, Progress, Restored, Undo};
 use mks_logic::cluster::State;
@@ -18,6 +15,9 @@ use mks_logic::protocol::request::Request;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::key_outcome::Kind;
 use mks_proto::v1::{CapacityResponse, KeyOutcome, LoadResponse, NodeCapacity, NodeReport, RestoreSize, StoredRecord};
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status::diagnose;
+use mks_runtime::service::stream::delivery::{RetryLimit, call_with_retries};
 use rand::TryRng as _;
 use std::sync::Arc;
 use std::time::Duration;

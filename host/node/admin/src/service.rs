@@ -19,12 +19,6 @@ mod load;
 use futures_util::future::join_all;
 use futures_util::stream::{BoxStream, StreamExt};
 use keyspaces::{keyspace_response, validator_of};
-use mks::observe::metrics::Surface;
-use mks::security::{Action, Caller};
-use mks::service::convert::Checker;
-use mks::service::handle::{Handle, RepairStream};
-use mks::service::repair;
-use mks::service::status::region_name;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Owners, State};
@@ -40,6 +34,12 @@ use mks_proto::v1::{
     RemovePluginRequest, RemovePluginResponse, RepairRequest, RingRange, RingRequest, RingResponse, ScrubProgress,
     ScrubRequest, StatusRequest, StatusResponse,
 };
+use mks_runtime::observe::metrics::Surface;
+use mks_runtime::security::{Action, Caller};
+use mks_runtime::service::convert::Checker;
+use mks_runtime::service::handle::{Handle, RepairStream};
+use mks_runtime::service::repair;
+use mks_runtime::service::status::region_name;
 use rights::hide_samples;
 use rights::name_of;
 use rights::require_keyspace_admin;
@@ -94,7 +94,7 @@ impl AdminService {
         let state = self.state();
         let view = self.handle.view.load();
         let log = self.handle.epoch_log.status();
-        let delays = mks::service::status::delays(&self.handle);
+        let delays = mks_runtime::service::status::delays(&self.handle);
         let member = |(node, member): (&NodeId, &mks_logic::cluster::Member)| {
             let is_me = *node == self.handle.node;
             let peer = view.peers.iter().find(|peer| peer.node == *node);
@@ -209,7 +209,7 @@ impl Admin for AdminService {
     }
 
     async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> Result<Response<v1::DiagnoseResponse>, Status> {
-        Ok(Response::new(mks::service::status::diagnose(&self.handle).await))
+        Ok(Response::new(mks_runtime::service::status::diagnose(&self.handle).await))
     }
 
     async fn history(&self, request: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {

@@ -6,13 +6,13 @@ use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use mks::observe::metrics::Surface;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::items::{current_json, token_text};
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::context_text;
 use mks_proto::v1::{ErrorDetail, Version};
+use mks_runtime::observe::metrics::Surface;
+use mks_runtime::service::handle::Handle;
 use serde_json::{Value, json};
 
 /// The seconds that a client should wait before it retries after a transient error.

@@ -6,10 +6,10 @@ use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, StatusCode};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use mks::net::BudgetShare;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::protocol::error::OpError;
+use mks_runtime::net::BudgetShare;
+use mks_runtime::service::handle::Handle;
 use std::time::Duration;
 
 /// How long the body of a request may take to arrive.

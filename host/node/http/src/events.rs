@@ -8,10 +8,10 @@ use axum::middleware::Next;
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{Stream, StreamExt as _, iter};
-use mks::service::convert;
-use mks::service::stream::watch::Notice;
 use mks_format::fault::Fault;
 use mks_format::items::{Detail, token_text, watch_json};
+use mks_runtime::service::convert;
+use mks_runtime::service::stream::watch::Notice;
 use std::convert::Infallible;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@
 use crate::answer::Refusal;
 use axum::http::header::HOST;
 use axum::http::{Request, StatusCode};
-use mks::security::Caller;
+use mks_runtime::security::Caller;
 
 /// Domains that public DNS does not have. Kubernetes and podman use the last three.
 const PRIVATE_DOMAINS: [&str; 6] = ["localhost", "internal", "home.arpa", "svc", "cluster.local", "dns.podman"];

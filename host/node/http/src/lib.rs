@@ -34,14 +34,14 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use mks::net::{self, Admission, Outgoing, Stopping, Unread};
-use mks::observe::metrics::{Format, Surface};
-use mks::observe::trace::Tracer;
-use mks::security::{Caller, Connection, NO_ROUTE};
-use mks::service::handle::Handle;
-use mks::service::status;
 use mks_format::fault::Fault;
 use mks_logic::cluster::access::Right;
+use mks_runtime::net::{self, Admission, Outgoing, Stopping, Unread};
+use mks_runtime::observe::metrics::{Format, Surface};
+use mks_runtime::observe::trace::Tracer;
+use mks_runtime::security::{Caller, Connection, NO_ROUTE};
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status;
 use mks_tls::Port;
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -145,7 +145,7 @@ fn uncached(mut response: Response) -> Response {
     response
 }
 
-/// All HTTP routes. Each route also needs an entry in the access control table [`mks::security::ROUTES`].
+/// All HTTP routes. Each route also needs an entry in the access control table [`mks_runtime::security::ROUTES`].
 pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
     let own = [
         ("/health", get(health)),

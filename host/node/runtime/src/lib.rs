@@ -15,5 +15,5 @@ pub mod observe;
 pub mod security;
 pub mod net;
 pub mod service;
-pub mod runtime;
+pub mod driver;
 pub mod kv;

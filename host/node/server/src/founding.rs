@@ -19,7 +19,9 @@ pub(super) async fn check_is_unexpected(config: &Config, store: &dyn Store, goss
     if !config.bootstraps() || !config.cluster.join.is_empty() || !is_exposed || Identity::has_cluster(store)? {
         return Ok(());
     }
-    let Ok(heard) = tokio::time::timeout(LISTEN_FOR, mks::gossip::overhear(gossip)).await else { return Ok(()) };
+    let Ok(heard) = tokio::time::timeout(LISTEN_FOR, mks_runtime::gossip::overhear(gossip)).await else {
+        return Ok(());
+    };
     let (member, address) = heard.context("can't listen for gossip")?;
     bail!(
         "{member} at {address} already knows this node as a member of its cluster, but this data directory is empty: a \

@@ -1,9 +1,9 @@
 //! Applies the memory budget at startup, and keeps the metadata cache within it.
 
 use anyhow::Context as _;
-use mks::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
-use mks::runtime::disk::SharedMetaCache;
 use mks_os::memory::Budget;
+use mks_runtime::driver::disk::SharedMetaCache;
+use mks_runtime::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};

@@ -2,8 +2,8 @@
 
 use super::reload::Reload;
 use super::supervisor::{Notification, Supervisor};
-use mks::security::Security;
 use mks_os::lifecycle::Lifecycle;
+use mks_runtime::security::Security;
 use mks_settings::Config;
 use std::sync::Arc;
 use std::time::Duration;

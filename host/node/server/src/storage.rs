@@ -7,7 +7,6 @@ pub use data_dir::{check_owner, lock};
 use super::PROGRESS_INTERVAL;
 use crate::adapters::{self, Chosen};
 use anyhow::Context as _;
-use mks::observe::metrics::{Metrics, Sample, SampleKind};
 use mks_logic::cluster::{SERVING_LEVEL, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::Store;
@@ -15,6 +14,7 @@ use mks_logic::replica::bound;
 use mks_os::lifecycle::{Lifecycle, Opened};
 use mks_os::priority;
 use mks_registry::Plugins;
+use mks_runtime::observe::metrics::{Metrics, Sample, SampleKind};
 use mks_sandbox::{Builtins, PluginCounters, Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_settings::Config;
 use mks_store::rebuild::Copied;
@@ -50,7 +50,7 @@ pub(super) async fn choose(config: &Config, sandbox: &Arc<Sandbox>) -> anyhow::R
     let mut chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
     let options = &mut chosen.options;
     options.reclaim_bytes_per_second = config.storage.reclaim_bytes_per_second;
-    options.files_max = options.files_max.max(mks::net::store_files_max());
+    options.files_max = options.files_max.max(mks_runtime::net::store_files_max());
     if options.engine == mks_store::Engine::RocksDb && !config.storage.options.contains_key("workers") {
         options.workers = options.workers.max(config.node.threads().compactors as u32);
     }

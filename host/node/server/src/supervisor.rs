@@ -1,7 +1,7 @@
 //! Reports the node's state to systemd (`Type=notify`). Without `NOTIFY_SOCKET` it does nothing.
 
-use mks::service::handle::Handle;
-use mks::service::status;
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

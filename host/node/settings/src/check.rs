@@ -3,11 +3,11 @@
 use super::address::host_port;
 use super::complaint::{Complaint, in_range};
 use super::{Config, adapter};
-use mks::runtime::peer::VALUE_BYTES_MAX;
 use mks_logic::cluster::check_target_name;
 use mks_logic::cluster::ring::PARTITION_BITS_MAX;
 use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
+use mks_runtime::driver::peer::VALUE_BYTES_MAX;
 use std::net::{Ipv6Addr, SocketAddr};
 use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 

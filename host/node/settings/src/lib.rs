@@ -25,7 +25,6 @@ pub use paths::resolve_target_paths;
 pub use secret::{ClusterKey, KeyError, read_key};
 pub use source::{ConfigError, Flag, Problem, Sources};
 
-use mks::security::settings::{Audit, Policy, Tls};
 use mks_format::size;
 use mks_logic::cluster::Addresses;
 use mks_logic::cluster::gossip::GossipSettings;
@@ -33,6 +32,7 @@ use mks_logic::model::id::NodeId;
 use mks_logic::model::limits::Limits;
 use mks_os::threads::Threads;
 use mks_proto::address::CLIENT_PORT;
+use mks_runtime::security::settings::{Audit, Policy, Tls};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -2,9 +2,9 @@
 
 use super::Config;
 use super::complaint::{Complaint, in_range};
-use mks::security::settings::{Settings, Tls};
 use mks_epoch_log::{StartError, lacks_access_control, stored_state};
 use mks_logic::cluster::access::Grant;
+use mks_runtime::security::settings::{Settings, Tls};
 use mks_tls::Port;
 
 const INSECURE: &[&str] = &["security.insecure"];

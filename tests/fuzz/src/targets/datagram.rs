@@ -1,9 +1,9 @@
 //! Fuzzes the authentication of gossip datagrams. A datagram is accepted only unchanged, only with the cluster key, and
 //! only once.
 
-use mks::gossip::DropReason;
-use mks::gossip::crypto::{Decryptor, ENCRYPTED_BYTES_MAX, Encryptor};
 use mks_logic::model::id::{Incarnation, NodeId};
+use mks_runtime::gossip::DropReason;
+use mks_runtime::gossip::crypto::{Decryptor, ENCRYPTED_BYTES_MAX, Encryptor};
 
 const KEY: [u8; 32] = [7; 32];
 const CLUSTER: u128 = 0xC0FFEE << 64;

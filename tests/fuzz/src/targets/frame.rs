@@ -2,7 +2,6 @@
 
 use super::{register, request_of, sample_context, version};
 use bytes::Bytes;
-use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::cluster::RingDigest;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::index::receipt::ReceiptId;
@@ -20,6 +19,7 @@ use mks_logic::protocol::message::{
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_proto::v1::{Frame, FrameTiming};
+use mks_runtime::driver::peer::convert::{from_wire, to_wire};
 use prost::Message as _;
 
 pub fn run(input: &[u8]) {

@@ -3,9 +3,6 @@
 
 use super::frame::{encoded, key, lock, messages, paxos};
 use super::{cluster, parts, request_of, script};
-use mks::runtime::peer::convert::from_wire;
-use mks::runtime::peer::forward::{decode_request, encode_request};
-use mks::runtime::peer::{clocks, timing};
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::cluster::{RingDigest, State};
 use mks_logic::index::dots::DotAllocator;
@@ -20,6 +17,9 @@ use mks_logic::protocol::request::Request;
 use mks_logic::replica::Ports;
 use mks_logic::replica::scrub::StoredScrub;
 use mks_proto::v1::Frame;
+use mks_runtime::driver::peer::convert::from_wire;
+use mks_runtime::driver::peer::forward::{decode_request, encode_request};
+use mks_runtime::driver::peer::{clocks, timing};
 use mks_tests_sim::digests::SharedDigests;
 use mks_tests_sim::disk::Disk;
 use mks_tests_sim::log::PARTITION_BITS;

@@ -3,8 +3,6 @@
 
 use super::{cluster, register, request_of, sample_context, version};
 use bytes::Bytes;
-use mks::runtime::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
-use mks::service::convert::Checker;
 use mks_format::token::Tokens;
 use mks_logic::cluster::State;
 use mks_logic::model::id::Key;
@@ -15,6 +13,8 @@ use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
+use mks_runtime::driver::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
+use mks_runtime::service::convert::Checker;
 use prost::Message;
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -3,12 +3,12 @@
 
 use super::sample_context;
 use bytes::Bytes;
-use mks::security::bearer::{Authorization, Signer};
 use mks_format::token::Tokens;
 use mks_logic::cluster::State;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, KeyspaceId};
 use mks_proto::context_text::{from_text, to_text};
+use mks_runtime::security::bearer::{Authorization, Signer};
 use std::sync::LazyLock;
 
 const CLUSTER: u128 = 0xC0FFEE;

@@ -6,8 +6,6 @@ pub(super) mod order;
 
 use super::ring;
 use deletes::with_deletes;
-use mks::service::convert::durability;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::keyspace::definition_message;
 use mks_logic::cluster::{
@@ -16,6 +14,8 @@ use mks_logic::cluster::{
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
+use mks_runtime::service::convert::durability;
+use mks_runtime::service::handle::Handle;
 
 const RESOLVER_DEFAULT: &str = "lww";
 /// The resolver that leaves siblings to readers.

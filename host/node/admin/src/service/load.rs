@@ -1,11 +1,11 @@
 //! Builds the responses to `Admin.History`, `Admin.Traffic` and `Admin.Identity`.
 
 use super::AdminService;
-use mks::security::Caller;
-use mks::service::status;
 use mks_format::fault::Fault;
 use mks_logic::cluster::access::Right;
 use mks_proto::v1::{HistoryRequest, HistoryResponse, IdentityResponse, KeyspaceTraffic, TrafficResponse};
+use mks_runtime::security::Caller;
+use mks_runtime::service::status;
 
 const STEP_SECONDS_DEFAULT: u32 = 10;
 const STEP_SECONDS_MAX: u32 = 600;

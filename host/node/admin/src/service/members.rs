@@ -7,8 +7,6 @@ mod recovery;
 
 use super::rights::signer_and_message;
 use super::{AdminService, ring};
-use mks::security::Caller;
-use mks::service::status::advice_if_lost;
 use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::access::{AccessChange, Right};
@@ -19,6 +17,8 @@ use mks_proto::v1::{
     self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, LostData, PlaceNode,
     PlanChangeRequest, PlannedLoad, ReplaceNode, WeighNode,
 };
+use mks_runtime::security::Caller;
+use mks_runtime::service::status::advice_if_lost;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;

@@ -1,11 +1,11 @@
 //! Reports the ring change and the rebuilds that are in progress, and the partitions that this node is moving.
 
 use super::AdminService;
-use mks::service::status;
-use mks::service::view::ChangeView;
 use mks_logic::cluster::{Change, MemberState};
 use mks_logic::replica::moves::{MoveDirection, Moving, Phase};
 use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};
+use mks_runtime::service::status;
+use mks_runtime::service::view::ChangeView;
 
 impl AdminService {
     pub(super) fn moves(&self) -> MovesResponse {

@@ -8,7 +8,6 @@ use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
 use binding::bound_component;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::json::fit_parameters;
 use mks_logic::cluster::{Entry, ORDER_LEVEL, Plugin, State};
@@ -19,6 +18,7 @@ use mks_proto::v1::{
     ListPluginsResponse, PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
 use mks_registry::{Arrival, LawReport, LocalStatus, Plugins, Upload, hex};
+use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};

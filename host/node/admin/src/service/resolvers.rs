@@ -7,12 +7,12 @@
 use super::AdminService;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt};
-use mks::service::repair;
-use mks::service::status::reachable_members;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Keyspace, PEER_REPAIR_LEVEL, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_proto::v1::RepairProgress;
+use mks_runtime::service::repair;
+use mks_runtime::service::status::reachable_members;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

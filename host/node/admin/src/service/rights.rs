@@ -1,13 +1,13 @@
 //! Checks access rights that depend on the arguments of an admin call, and hides the parts of responses that the caller
 //! may not see.
 
-use mks::security::{Action, Caller};
-use mks::service::disclosure::HIDDEN_REASON;
 use mks_format::fault::Fault;
 use mks_format::warning::Code;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::Right;
 use mks_proto::v1::{BackupStatus, KeyspaceDefinition, Plugin, StatusResponse};
+use mks_runtime::security::{Action, Caller};
+use mks_runtime::service::disclosure::HIDDEN_REASON;
 use tonic::Request;
 
 /// The gRPC metadata key with which a client names the author of a configuration change. The name is not authenticated.

@@ -2,11 +2,11 @@
 
 use super::PROGRESS_PERIOD;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks::service::handle::Handle;
-use mks::service::view::ScrubView;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::node::{DiskFault, FaultKind, ScrubStats};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::view::ScrubView;
 use tonic::Status;
 
 /// Streams the progress of a scrub until it ends. The counts are relative to `before`, taken when the scrub began.

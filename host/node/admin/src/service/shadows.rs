@@ -1,14 +1,14 @@
 //! Reports example conflicts: those that this node has seen most recently, and those on which a shadow resolver
 //! under test disagrees with the active resolver.
 
-use mks::observe::traffic::Conflicts;
-use mks::security::Caller;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
 use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{ReplayReport, Sample, SampleValue, SampleVersion};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 use mks_registry::Shadows;
+use mks_runtime::observe::traffic::Conflicts;
+use mks_runtime::security::Caller;
 
 /// The keyspaces that are testing `plugin` as a shadow, with the conflicts on which it and the active resolver
 /// disagree.

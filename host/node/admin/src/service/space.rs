@@ -2,14 +2,14 @@
 
 use super::{AdminService, PROGRESS_PERIOD};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks::security::Caller;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::access::Right;
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{Store, StoreError, StoreStats};
 use mks_logic::protocol::error::OpError;
 use mks_proto::v1::{CompactProgress, KeyspaceResponse, KeyspaceUsage, UsageResponse};
+use mks_runtime::security::Caller;
+use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 use tonic::Status;
 

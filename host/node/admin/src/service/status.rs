@@ -1,10 +1,10 @@
 //! Builds the response to `Admin.Status`.
 
 use super::{AdminService, scrub, store};
-use mks::service::status;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::{LogStatus, NodeReport, SealStatus, StatusResponse};
+use mks_runtime::service::status;
 
 impl AdminService {
     pub(super) async fn status(&self) -> StatusResponse {

@@ -11,11 +11,11 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
-use mks::service::handle::Handle;
 use mks_admin::AdminService;
 use mks_format::fault::Fault;
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::{HistoryRequest, Key, RingRequest};
+use mks_runtime::service::handle::Handle;
 
 pub(crate) fn routes() -> [(&'static str, MethodRouter<Handle>); 16] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.

@@ -11,10 +11,6 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use bytes::Bytes;
-use mks::net::Unread;
-use mks::service::convert::{self, check};
-use mks::service::get_many::get_many;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::input;
 use mks_format::items::{self, Detail, token_text};
@@ -23,6 +19,10 @@ use mks_proto::v1::{
     BatchIfRequest, BatchResult, GetManyRequest, GetResponse, GetResult, Item, Key, ReadOptions, batch_result,
     get_result,
 };
+use mks_runtime::net::Unread;
+use mks_runtime::service::convert::{self, check};
+use mks_runtime::service::get_many::get_many;
+use mks_runtime::service::handle::Handle;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 use crate::answer::Refusal;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use mks::security::Caller;
 use mks_format::fault::Fault;
+use mks_runtime::security::Caller;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
 use std::sync::{Arc, LazyLock};

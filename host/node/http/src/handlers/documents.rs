@@ -11,10 +11,10 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::response::Response;
-use mks::net::Unread;
-use mks::service::handle::Handle;
 use mks_format::fault::Fault;
 use mks_format::json::is_json_patch;
+use mks_runtime::net::Unread;
+use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 
 const DATA_TYPE: &str = "json";

@@ -15,10 +15,6 @@ use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mks::net::Unread;
-use mks::security::Caller;
-use mks::service::convert::{self, Checker, check};
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
 use mks_logic::cluster::Keyspace;
@@ -31,6 +27,10 @@ use mks_proto::v1::{
     Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutKeepingTtlRequest,
     PutRequest, ReadOptions, TouchRequest, Version, WriteOptions, WriteResponse,
 };
+use mks_runtime::net::Unread;
+use mks_runtime::security::Caller;
+use mks_runtime::service::convert::{self, Checker, check};
+use mks_runtime::service::handle::Handle;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -11,16 +11,16 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures_util::StreamExt as _;
-use mks::net::{Pool, Stopping, Unread};
-use mks::service::convert::{self, check};
-use mks::service::delete_range::delete_page;
-use mks::service::handle::Handle;
-use mks::service::stream::delivery::StreamClient;
-use mks::service::stream::scan::ScanChunk;
 use mks_format::fault::Fault;
 use mks_format::items::{Detail, json as item_json, token_text};
 use mks_format::token::TokenSigner;
 use mks_proto::v1::Show;
+use mks_runtime::net::{Pool, Stopping, Unread};
+use mks_runtime::service::convert::{self, check};
+use mks_runtime::service::delete_range::delete_page;
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::stream::delivery::StreamClient;
+use mks_runtime::service::stream::scan::ScanChunk;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -101,7 +101,10 @@ pub(crate) async fn scan(
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((mks::service::stream::scan::start(&handle, StreamClient { caller, unread, stopping }, plan)?, detail))
+        Ok((
+            mks_runtime::service::stream::scan::start(&handle, StreamClient { caller, unread, stopping }, plan)?,
+            detail,
+        ))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
@@ -133,7 +136,8 @@ pub(crate) async fn watch(
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.watch(request))?;
         let notices =
-            mks::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, plan).await?;
+            mks_runtime::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, plan)
+                .await?;
         let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
         Ok((Extension(Pool::Streams), events).into_response())
     };

@@ -14,8 +14,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use mks::service::handle::Handle;
 use mks_format::fault::Fault;
+use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 
 /// The headers of which a handler reads only the first line.

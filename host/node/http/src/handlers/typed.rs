@@ -16,16 +16,16 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
-use mks::net::Unread;
-use mks::security::Caller;
-use mks::service::convert::{self, Checker, check};
-use mks::service::handle::Handle;
 use mks_format::fault::Fault;
 use mks_format::items;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, Condition, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
 };
+use mks_runtime::net::Unread;
+use mks_runtime::security::Caller;
+use mks_runtime::service::convert::{self, Checker, check};
+use mks_runtime::service::handle::Handle;
 
 /// The data types whose operations end in a number, and so may end in the line break that `echo` adds. In a set or a
 /// map, a line break is data.

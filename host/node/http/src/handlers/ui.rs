@@ -7,7 +7,7 @@ use axum::http::header::{
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get};
-use mks::service::handle::Handle;
+use mks_runtime::service::handle::Handle;
 
 /// The content security policy: only this node's own files run. Trusted Types stop the browser from parsing any string
 /// as HTML.

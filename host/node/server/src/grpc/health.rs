@@ -1,8 +1,8 @@
 //! The standard gRPC health service. Its checks also tell how far the node is from its peers, which clients can't
 //! measure.
 
-use mks::service::handle::Handle;
 use mks_proto::{CUT_OFF_DELAY, PEER_DELAY_HEADER};
+use mks_runtime::service::handle::Handle;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};

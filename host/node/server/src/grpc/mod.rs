@@ -3,10 +3,10 @@
 mod health;
 
 use anyhow::Context;
-use mks::net::{CallLimits, PortOptions, Stopping, serve_routes};
-use mks::observe::metrics::Surface;
-use mks::service::handle::Handle;
-use mks::service::status;
+use mks_runtime::net::{CallLimits, PortOptions, Stopping, serve_routes};
+use mks_runtime::observe::metrics::Surface;
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status;
 use std::future::Future;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
         .add_service(health::server(handle.clone(), reporter.clone()))
         .add_service(reflection().build_v1().context("descriptors for reflection")?)
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
-    let services = mks::kv::beside(routes, handle.clone(), limits, stopping.clone());
+    let services = mks_runtime::kv::beside(routes, handle.clone(), limits, stopping.clone());
 
     let options = PortOptions {
         limits,

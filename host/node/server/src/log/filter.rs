@@ -33,13 +33,13 @@ mod tests {
 
     #[test]
     fn a_list_of_directives_selects_the_modules_that_it_names() {
-        let level = "info, mks::net=debug";
-        assert!(shows_debug(level, "mks::net::serve") && !shows_debug(level, "mks_store"));
+        let level = "info, mks_runtime::net=debug";
+        assert!(shows_debug(level, "mks_runtime::net::serve") && !shows_debug(level, "mks_store"));
     }
 
     #[test]
     fn a_plain_level_applies_to_all_crates_of_the_node() {
-        assert!(["mks::net", "mks_server", "mks_store"].iter().all(|target| shows_debug("debug", target)));
+        assert!(["mks_runtime::net", "mks_server", "mks_store"].iter().all(|target| shows_debug("debug", target)));
         assert!(!shows_debug("debug", "h2"));
     }
 }

@@ -1,10 +1,10 @@
 //! Lets one running node at a time stop for a rebuild, and only while the others can serve without it.
 
 use super::brakes::Brake;
-use mks::service::handle::Handle;
 use mks_format::warning::Code;
 use mks_logic::cluster::{Entry, RebuildChange, State};
 use mks_logic::model::id::NodeId;
+use mks_runtime::service::handle::Handle;
 use std::time::{Duration, Instant};
 
 /// Another rebuild counts as stuck when it has fetched no partition for this long: if it reports failures, and in any

@@ -4,8 +4,6 @@
 use super::fake::{CLUSTER_KEY, FakeNode, key, security, until};
 use super::http::{ask, ask_with};
 use super::session::{Client, get, put};
-use mks::security::bearer::Signer;
-use mks::security::settings::{Audit, Settings};
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::change_access_request::Change;
@@ -14,6 +12,8 @@ use mks_proto::v1::{
     AccessMode, BatchItem, BatchRequest, ChangeAccessRequest, Key, ListAccessRequest, ListKeyspacesRequest,
     LoginRequest, RoleGrants, StatusRequest, TokenSettings, UserSettings,
 };
+use mks_runtime::security::bearer::Signer;
+use mks_runtime::security::settings::{Audit, Settings};
 use serde_json::Value;
 use tempfile::TempDir;
 use tonic::{Request, Status};

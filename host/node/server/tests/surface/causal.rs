@@ -3,7 +3,6 @@
 use super::fake::{CARTS, FakeNode, context};
 use super::http::{ask, ask_with};
 use bytes::Bytes;
-use mks::observe::metrics::Surface;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::KeyspaceId;
 use mks_proto::context_text;
@@ -13,6 +12,7 @@ use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, Key, PutRequest, SessionOperation, SessionRequest,
     WriteOptions, batch_result, session_result,
 };
+use mks_runtime::observe::metrics::Surface;
 use tonic::{Code, Status};
 
 const PATH: &str = "/v1/keyspaces/carts/keys";

@@ -5,8 +5,6 @@ use super::fake::{FakeNode, until};
 use super::registers::{FIRST, LOCKS, NAMES, STOCK, add_keyspaces};
 use super::session::Client;
 use bytes::Bytes;
-use mks::net::BufferBudget;
-use mks::observe::metrics::Surface;
 use mks_epoch_log::EpochLog as _;
 use mks_logic::cluster::SERVING_LEVEL;
 use mks_proto::detail_of;
@@ -19,6 +17,8 @@ use mks_proto::v1::{
     Key, KeyspaceDefinition, ListKeyspacesRequest, PutIfRequest, PutRequest, PutStateRequest, RangeRequest,
     UserSettings, WriteOptions, batch_result, session_result,
 };
+use mks_runtime::net::BufferBudget;
+use mks_runtime::observe::metrics::Surface;
 use tonic::{Code, Status};
 
 pub(crate) async fn start() -> FakeNode {

@@ -3,13 +3,13 @@
 use super::access::Guarded;
 use super::fake::FakeNode;
 use super::http::{ask, ask_with};
-use mks::observe::traffic::Conflicts;
-use mks::service::history::Reading;
-use mks::service::view::NodeView;
 use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::port::Columns;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::replica::shadow::{Sample, SampleVersion};
+use mks_runtime::observe::traffic::Conflicts;
+use mks_runtime::service::history::Reading;
+use mks_runtime::service::view::NodeView;
 use serde_json::{Value, json};
 
 #[tokio::test]

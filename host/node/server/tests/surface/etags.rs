@@ -5,9 +5,9 @@ use super::conditions::start;
 use super::fake::FakeNode;
 use super::http::{Page, ask, ask_with};
 use super::registers::{FIRST, add_keyspaces};
-use mks::observe::metrics::Surface;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
+use mks_runtime::observe::metrics::Surface;
 use serde_json::{Value, json};
 
 const KEY: &str = "/v1/keyspaces/names/keys/k";

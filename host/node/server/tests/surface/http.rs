@@ -1,9 +1,9 @@
 //! Tests the HTTP API.
 
 use super::fake::{FakeNode, HELD, until};
-use mks::net::BufferBudget;
-use mks::observe::metrics::Surface;
-use mks::service::view::NodeView;
+use mks_runtime::net::BufferBudget;
+use mks_runtime::observe::metrics::Surface;
+use mks_runtime::service::view::NodeView;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

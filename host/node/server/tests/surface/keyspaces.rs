@@ -5,10 +5,10 @@ use super::fake::{FakeNode, until};
 use super::http::{Page, ask, ask_with};
 use super::stubs::OtherNodes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use mks::service::handle::{RepairStream, Reports};
 use mks_logic::cluster::LEVEL;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
+use mks_runtime::service::handle::{RepairStream, Reports};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 

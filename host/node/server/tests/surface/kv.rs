@@ -2,12 +2,12 @@
 
 use super::fake::{FakeNode, SINGLE, key};
 use bytes::Bytes;
-use mks::net::BufferBudget;
-use mks::observe::metrics::Surface;
 use mks_proto::detail_of;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, Key, PutRequest, ReadOptions, WriteOptions, batch_result,
 };
+use mks_runtime::net::BufferBudget;
+use mks_runtime::observe::metrics::Surface;
 use std::time::Duration;
 use tonic::{Code, Request, Status};
 

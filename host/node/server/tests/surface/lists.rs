@@ -161,7 +161,8 @@ async fn a_scan_resumes_from_its_token_and_segments_divide_the_keys() {
 #[tokio::test]
 async fn a_node_serves_at_most_scans_max_scans() {
     let limits = Limits { scans_max: 1, ..Limits::default() };
-    let node = FakeNode::start_with(|handle| handle.scans = mks::service::pace::StreamLimits::new(&limits)).await;
+    let node =
+        FakeNode::start_with(|handle| handle.scans = mks_runtime::service::pace::StreamLimits::new(&limits)).await;
     let place = node.handle.scans.enter().unwrap();
     let mut kv = node.kv().await;
     assert_eq!(reason(kv.scan(ScanRequest::default()).await.unwrap_err()).0, "BUSY");

@@ -4,7 +4,7 @@ use super::access::{Guarded, root};
 use super::fake::FakeNode;
 use super::http::{ask, ask_with, raw};
 use super::openapi::operations;
-use mks::service::handle::Site;
+use mks_runtime::service::handle::Site;
 use std::sync::Arc;
 
 const SET: &str = "/set?key=a&value=b";

@@ -3,8 +3,6 @@
 use super::fake::{FakeNode, SINGLE, key};
 use super::http::ask;
 use super::warnings::{edit_view, mks};
-use mks::service::status::{gc_waits, warnings};
-use mks::service::view::PeerView;
 use mks_logic::cluster::{ChangeRequest, Entry, LEVEL, Member, MemberState, RegionChange, State};
 use mks_logic::model::id::{Incarnation, KeyspaceId, NodeId, RegionId};
 use mks_logic::model::time::Hlc;
@@ -14,6 +12,8 @@ use mks_proto::v1::{
     AlterKeyspaceRequest, ChangeRegionRequest, CreateKeyspaceRequest, GetManyRequest, GetRequest, KeyspaceDefinition,
     ListRegionsRequest, MovesRequest, PutRequest, ReadOptions, RemoveRegion, RingRequest, WriteOptions,
 };
+use mks_runtime::service::status::{gc_waits, warnings};
+use mks_runtime::service::view::PeerView;
 use mks_tests_cluster::metric;
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;

@@ -4,8 +4,8 @@
 
 use super::access::{Guarded, reason, with_token};
 use super::fake::{FakeNode, key};
-use mks::security::{METHODS, Method, ROUTES};
 use mks_proto::v1::{BatchIfItem, BatchIfRequest, BatchItem, BatchRequest, DeleteIfRequest, DeleteRequest, GetRequest};
+use mks_runtime::security::{METHODS, Method, ROUTES};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use std::collections::BTreeSet;

@@ -3,13 +3,13 @@
 use super::access::with_token;
 use super::fake::{FakeNode, HELD, key, until};
 use bytes::Bytes;
-use mks::kv::SESSION_WINDOW;
-use mks::net::BufferBudget;
-use mks::observe::metrics::Surface;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, PutRequest, SessionOperation, SessionRequest, SessionResponse,
     SessionResult, session_operation::Operation, session_result,
 };
+use mks_runtime::kv::SESSION_WINDOW;
+use mks_runtime::net::BufferBudget;
+use mks_runtime::observe::metrics::Surface;
 use std::collections::BTreeSet;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

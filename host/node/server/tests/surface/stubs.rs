@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use mks::service::handle::{RepairStream, Reports};
 use mks_format::warning::Code;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{
@@ -10,6 +9,7 @@ use mks_logic::port::{
     Visit,
 };
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
+use mks_runtime::service::handle::{RepairStream, Reports};
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 

@@ -4,11 +4,6 @@ use super::access::Guarded;
 use super::fake::{FakeNode, SINGLE, open_plugins, open_store, security};
 use super::http::{ask, ask_with};
 use super::stubs::{RESERVE_BYTES, StubStore};
-use mks::observe::metrics::Surface;
-use mks::runtime::disk::SharedDigests;
-use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
-use mks::service::handle::Site;
-use mks::service::view::{NodeView, SlowCause, Slowness};
 use mks_format::warning::Code;
 use mks_logic::cluster::{
     Copies, Entry, KeyspaceMode, LEVEL, Loss, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule,
@@ -21,6 +16,11 @@ use mks_logic::protocol::job::WideKey;
 use mks_logic::replica::moves::{MoveDirection, MoveError, Moving, Phase};
 use mks_os::lifecycle::Opened;
 use mks_proto::v1::{DiagnoseRequest, StatusRequest};
+use mks_runtime::driver::disk::SharedDigests;
+use mks_runtime::observe::metrics::Surface;
+use mks_runtime::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
+use mks_runtime::service::handle::Site;
+use mks_runtime::service::view::{NodeView, SlowCause, Slowness};
 use mks_tests_cluster::{Output, metric, mks_at};
 use mks_tls::{Authority, Identity, Name, Port, Validity};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -253,8 +253,9 @@ async fn of_security(seen: &mut Seen) {
     node.log.edit(|state| _ = state.access.revoked.insert(key.0));
     tokio::spawn(Arc::clone(&node.handle.security).watch_files());
     ask(&node, "GET", "/get?key=k").await;
-    let is_there =
-        |code: Code| mks::service::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
+    let is_there = |code: Code| {
+        mks_runtime::service::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word())
+    };
     super::fake::until("both warnings appear", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
         .await;
     seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide])

@@ -1,12 +1,12 @@
 //! Keeps the data types that need an order in linearizable keyspaces: at a creation, a change of version and a restore.
 
 use crate::backup;
-use mks::service::handle::Handle;
-use mks::service::status::commands_for_order;
 use mks_format::fault::Fault;
 use mks_logic::cluster::{Copies, Keyspace, State};
 use mks_logic::port::{Durability, Role};
 use mks_proto::v1::KeyspaceDefinition;
+use mks_runtime::service::handle::Handle;
+use mks_runtime::service::status::commands_for_order;
 
 /// Makes the definition of a new keyspace linearizable, if its data type needs that.
 pub(in crate::service) async fn with_needed_order(

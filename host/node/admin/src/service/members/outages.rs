@@ -1,11 +1,11 @@
 //! Foresees the requests that a change of the configuration would stop.
 
 use crate::service::AdminService;
-use mks::service::status::reachable_members;
 use mks_format::fault::Fault;
 use mks_logic::cluster::{Entry, Loss, State};
 use mks_logic::coordinator::availability::Availability;
 use mks_logic::model::id::NodeId;
+use mks_runtime::service::status::reachable_members;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -3,7 +3,6 @@
 use crate::restore::random_id;
 use crate::service::AdminService;
 use crate::service::rights::signer_and_message;
-use mks::service::status::lowered_copies;
 use mks_epoch_log::{RecoveryRequest, Survey};
 use mks_format::fault::Fault;
 use mks_logic::cluster::access::Mode;
@@ -15,6 +14,7 @@ use mks_proto::moment;
 use mks_proto::v1::{
     NewIdentityRequest, NewIdentityResponse, Quorums, RecoverRequest, RecoverResponse, RecoveredKeyspace,
 };
+use mks_runtime::service::status::lowered_copies;
 use tonic::Request;
 
 impl AdminService {

@@ -3,7 +3,6 @@
 use super::not_committed;
 use crate::service::AdminService;
 use crate::service::rights::signer_and_message;
-use mks::service::status;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Entry, Region, RegionChange, RegionDryRun, State};
 use mks_logic::model::id::{Epoch, KeyspaceId, NodeId, RegionId};
@@ -12,6 +11,7 @@ use mks_proto::v1::{
     AddRegion, ChangeRegionRequest, ListRegionsResponse, LoweredKeyspace, NodeReport, RegionPlan, RegionStatus,
     RemoveRegion,
 };
+use mks_runtime::service::status;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Request;

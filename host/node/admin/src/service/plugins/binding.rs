@@ -1,10 +1,10 @@
 //! Binds parameters into a built-in or installed plugin. The result is installed like an upload.
 
 use crate::backup;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Plugin, State};
 use mks_logic::port::ResolverHash;
+use mks_runtime::service::handle::Handle;
 use mks_sandbox::parameters::{self, Parameters};
 use std::collections::BTreeMap;
 

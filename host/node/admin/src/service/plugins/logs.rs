@@ -3,11 +3,11 @@
 use super::find_plugin;
 use crate::service::AdminService;
 use futures_util::future::join_all;
-use mks::security::{Action, Caller};
 use mks_format::fault::{Fault, Reason};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{MissingPluginLog, PluginLogReport, PluginLogsResponse};
+use mks_runtime::security::{Action, Caller};
 use std::collections::BTreeSet;
 
 /// The most lines in a response. That keeps it below the 4 MiB that gRPC libraries accept by default.

@@ -1,7 +1,6 @@
 //! Reads a keyspace from single owners, which needs no quorum and repairs nothing.
 
 use bytes::Bytes;
-use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{PurgeRule, State};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId};
@@ -12,6 +11,7 @@ use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::page::{Listed, Listing, Show, Span};
 use mks_logic::protocol::request::Request;
+use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 
 /// How long one read waits for an owner or a plugin.

@@ -2,12 +2,12 @@
 
 use crate::surface::fake::{FakeNode, key};
 use bytes::Bytes;
-use mks::service::call::Call;
-use mks::service::pace::StreamLimits;
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_proto::v1::{BatchItem, BatchRequest, ReadOptions, ScanRequest};
+use mks_runtime::service::call::Call;
+use mks_runtime::service::pace::StreamLimits;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -1,8 +1,8 @@
 //! Tests the disk threads beside a plugin that does not return until the test lets it.
 
 use super::*;
+use crate::driver::event::Event;
 use crate::observe::metrics::Metrics;
-use crate::runtime::event::Event;
 use bytes::Bytes;
 use mks_logic::index::digest::DigestTable;
 use mks_logic::model::context::Context;

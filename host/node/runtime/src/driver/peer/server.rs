@@ -3,10 +3,10 @@
 
 use super::trust::{challenge_of, check_not_removed};
 use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
+use crate::driver::event::{Event, PeerFrame};
 use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
-use crate::runtime::event::{Event, PeerFrame};
 use crate::security::Connection;
 use crate::service::handle::{Handle, RepairStream};
 use crate::service::repair;

@@ -6,9 +6,9 @@
 use super::dial::{PeerChannel, reason};
 use super::outbox::{LARGE_BYTES, OutboxSize, message_bytes};
 use super::{BULK_HEADER, MESSAGE_BYTES_MAX, Trust, clocks, convert, timing};
+use crate::driver::event::Event;
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::Parent;
-use crate::runtime::event::Event;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::MonoUs;
@@ -372,7 +372,7 @@ impl Sender {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
+    use crate::driver::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
     use bytes::Bytes;
     use mks_logic::cluster::RingDigest;
     use mks_logic::index::receipt::ReceiptId;

@@ -8,12 +8,12 @@
 //! jobs, messages and replies while further input is ready, and then passes them on in batches. It never waits for a
 //! timer to fill a batch.
 
+use crate::driver::disk::{Disk, SharedDigests};
+use crate::driver::event::{Event, PeerFrame};
+use crate::driver::peer::{Link, LinkParts};
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
-use crate::runtime::disk::{Disk, SharedDigests};
-use crate::runtime::event::{Event, PeerFrame};
-use crate::runtime::peer::{Link, LinkParts};
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::status::{self, SpeedMonitor};
 use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView, VIEW_PERIOD};

@@ -1,7 +1,7 @@
 //! Converts page requests and pages of records to protobuf and back.
 
 use super::{Malformed, refused_from_wire, refused_to_wire};
-use crate::runtime::peer::span::{span_from_wire, span_to_wire};
+use crate::driver::peer::span::{span_from_wire, span_to_wire};
 use mks_logic::cluster::RingDigest;
 use mks_logic::model::id::Epoch;
 use mks_logic::model::record::Record;

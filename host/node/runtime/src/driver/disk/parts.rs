@@ -2,8 +2,8 @@
 
 use super::scrub;
 use super::timing::StoreTimers;
+use crate::driver::event::Event;
 use crate::observe::metrics::Metrics;
-use crate::runtime::event::Event;
 use mks_logic::index::digest::Digests;
 use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::NodeId;
