@@ -100,8 +100,8 @@ cmd_keep_release() {
 
 cmd_test_upgrade() {
   local release
-  [[ $# -le 1 && ${1:-} != -* ]] || die "test-upgrade takes one release at most; see ./dev help"
-  choose_release "${1:-}"
+  [ $# -eq 0 ] || die "test-upgrade takes no argument; see ./dev help"
+  choose_release ''
   need_lane_tools cluster
   build_release_tests
   [ -n "${MKS_OLD_BIN:-}" ] || build_release "$release" dev
