@@ -170,6 +170,12 @@ run_product_with_cargo() {
   logged "$1/real-time" product in_test_environment . "${cargo_test[@]}" real_time:: --test-threads 1
 }
 
+# Whether the filters can select only tests of the logic, because no other source has the end of a filter in it.
+selects_only_logic() {
+  [ ${#filters[@]} -gt 0 ] &&
+    ! grep -rqF -f <(printf '%s\n' "${filters[@]##*::}") --include='*.rs' --exclude-dir=logic guest-sdk host plugins proto tests
+}
+
 # Installs the tools of the chosen lanes, and builds their tests.
 prepare_lanes() {
   local lane begin=$SECONDS
@@ -182,7 +188,9 @@ prepare_lanes() {
   else
     need_nextest
   fi
-  if is_chosen integration; then
+  if [[ ${chosen[*]} == product ]] && selects_only_logic; then
+    build_tests workspace -p mks-logic --lib
+  elif is_chosen integration; then
     build_workspace_tests --tests
   elif is_chosen product; then
     build_workspace_tests "${product_targets[@]}"
@@ -277,7 +285,7 @@ cmd_test() {
     esac
     shift
   done
-  [[ ${#asked[@]} -gt 0 || ${#filters[@]} -eq 0 ]] || asked=("${searched_lanes[@]}")
+  [[ ${#asked[@]} -gt 0 || ${#filters[@]} -eq 0 ]] || selects_only_logic || asked=("${searched_lanes[@]}")
   # Most ignored tests are long measurements.
   [[ ${asked_options[*]} != *ignored* ]] || export NEXTEST_PROFILE=unlimited
   [[ ${asked_options[*]} != *--no*capture* ]] || shows_output=yes
@@ -302,7 +310,7 @@ cmd_fresh() { cmd_test --lane fresh-seeds; }
 cmd_quick() {
   need_basics; need_rust
   SIM_FIXED_SEEDS=${SIM_FIXED_SEEDS:-50} bounded "$test_timeout" \
-    cargo test --quiet --profile quick --tests -p mks-logic -p mks-tests-sim -p mks-tests-arch -- \
+    cargo test --quiet --tests -p mks-logic -p mks-tests-sim -p mks-tests-arch -- \
     --skip every_deliberate_bug_is_caught --skip "$short_simulation" "$@"
 }
 
