@@ -3,7 +3,7 @@
 use crate::plugin_lifecycle::{ask, done, install};
 use crate::security::{fails, installs, succeeds};
 use crate::{merge_at_read, plugin_lifecycle, uploaded_types};
-use mks_logic::cluster::{Feature, KeyspaceKind as Kind, Support, WhileFailing};
+use mks_logic::model::kind::{Feature, KeyspaceKind as Kind, Support, WhileFailing};
 use mks_tests_cluster::{Cluster, skipped};
 use std::path::Path;
 

@@ -5,10 +5,11 @@
 
 use super::dots::SiblingDots;
 use super::writes::{RestoreWrites, VisibleValue, Write};
-use crate::cluster::{KeyspaceKind, RestoreMode, State};
+use crate::cluster::{RestoreMode, State};
 use crate::coordinator::retry::{RequestId, fingerprint, item_id};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
+use crate::model::kind::KeyspaceKind;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Version, value_digest};

@@ -1,6 +1,7 @@
 //! Chooses what a restore writes for one record of a backup.
 
-use crate::cluster::{Keyspace, KeyspaceKind};
+use crate::cluster::Keyspace;
+use crate::model::kind::KeyspaceKind;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};

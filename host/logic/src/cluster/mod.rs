@@ -42,7 +42,7 @@ pub use gc::horizons::{Horizon, Horizons};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use history::{Event, HISTORY_MAX};
 pub use keyspaces::held_names::HeldName;
-pub use kind::{Feature, KeyspaceKind, PurgeRule, Support, WhileFailing};
+pub use kind::PurgeRule;
 pub use level::{
     ACCESS_HISTORY_LEVEL, ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL,
     COPIES_RULES_LEVEL, DEDUP_EPOCH_LEVEL, DOCUMENTS_LEVEL, DROP_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,

@@ -2,6 +2,7 @@
 
 pub(crate) mod impossible;
 pub mod id;
+pub mod kind;
 pub mod time;
 pub mod context;
 pub mod trail;

@@ -1,6 +1,7 @@
 //! Converts the definition of a keyspace to its gRPC message.
 
-use mks_logic::cluster::{Keyspace, KeyspaceKind};
+use mks_logic::cluster::Keyspace;
+use mks_logic::model::kind::KeyspaceKind;
 use mks_logic::port::Durability;
 use mks_proto::v1::{self, Deletes, KeyspaceDefinition};
 

@@ -13,9 +13,10 @@
 use crate::cursor;
 use crate::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
-use mks_logic::cluster::{Feature, State};
+use mks_logic::cluster::State;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::kind::Feature;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::operation::{OperationKind, Target};
 use mks_logic::protocol::page::{Filter, Span};

@@ -3,7 +3,7 @@
 use crate::ui::output::Output;
 use crate::ui::output::table;
 use clap::ValueEnum;
-use mks_logic::cluster::{Feature, KeyspaceKind, Support};
+use mks_logic::model::kind::{Feature, KeyspaceKind, Support};
 use mks_proto::v1::{Deletes, KeyspaceDefinition, KeyspaceResponse};
 use serde_json::{Value, json};
 

@@ -1,9 +1,10 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{Duty, Feature, Keyspace};
+use crate::cluster::{Duty, Keyspace};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId};
+use crate::model::kind::Feature;
 use crate::node::Node;
 use crate::node::shared::clocks::{CheckedTime, ClockReading};
 use crate::port::Durability;

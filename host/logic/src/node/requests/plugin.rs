@@ -14,11 +14,12 @@ mod lifetimes;
 
 use super::dedup::{DedupResult, Retried};
 use super::write::{ApplyInput, Update};
-use crate::cluster::{Feature, Keyspace, WhileFailing};
+use crate::cluster::Keyspace;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
 use crate::model::impossible::impossible;
+use crate::model::kind::{Feature, WhileFailing};
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;

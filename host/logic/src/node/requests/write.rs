@@ -7,7 +7,7 @@ mod remote;
 mod retries;
 
 use super::dedup::{DedupResult, Retried};
-use crate::cluster::{Feature, Keyspace, Nodes};
+use crate::cluster::{Keyspace, Nodes};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{Seen, fingerprint, touch_fingerprint};
@@ -16,6 +16,7 @@ use crate::model::context::Context;
 use crate::model::erasure;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
+use crate::model::kind::Feature;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};

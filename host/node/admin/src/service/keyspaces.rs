@@ -8,10 +8,9 @@ use super::ring;
 use deletes::with_deletes;
 use mks_format::fault::{Fault, Reason};
 use mks_format::keyspace::definition_message;
-use mks_logic::cluster::{
-    COPIES_RULES_LEVEL, Copies, CopiesRule, Feature, Keyspace, KeyspaceMode, N_DEFAULT, Plugin, State,
-};
+use mks_logic::cluster::{COPIES_RULES_LEVEL, Copies, CopiesRule, Keyspace, KeyspaceMode, N_DEFAULT, Plugin, State};
 use mks_logic::model::id::KeyspaceId;
+use mks_logic::model::kind::Feature;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
 use mks_runtime::service::convert::durability;

@@ -3,9 +3,10 @@
 use super::Checker;
 use crate::service::disclosure::Disclosure;
 use mks_format::fault::Fault;
+use mks_logic::cluster::Keyspace;
 use mks_logic::cluster::access::Right;
-use mks_logic::cluster::{Feature, Keyspace};
 use mks_logic::model::id::Key;
+use mks_logic::model::kind::Feature;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
 use mks_logic::protocol::request::Request;

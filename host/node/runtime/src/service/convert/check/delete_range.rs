@@ -4,7 +4,7 @@ use super::Checker;
 use super::list::limit_of;
 use bytes::Bytes;
 use mks_format::fault::Fault;
-use mks_logic::cluster::{Feature, KeyspaceKind};
+use mks_logic::model::kind::{Feature, KeyspaceKind};
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::Show;
 use mks_logic::protocol::request::Request;
