@@ -9,6 +9,7 @@ use crate::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use crate::model::kind::KeyspaceKind;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
@@ -460,7 +461,7 @@ pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superse
 /// Builds a test write for the local store: a client's write with last-write-wins resolution and `Sync` durability.
 pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
-    let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver, erases: false };
+    let policy = Policy::new(KeyspaceKind::LastWriteWins, LWW_PLUGIN, Role::Resolver);
     let (key, superseded, durability) = (key.clone(), Context::default(), Durability::Sync);
     WriteJob::new(job, Write::new(key, version, superseded, WriteOrigin::Client, durability), policy)
 }

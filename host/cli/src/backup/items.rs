@@ -106,7 +106,7 @@ impl<'a> BackupItems<'a> {
 
     /// The data type of the keyspace, as `NAME` or `NAME@VERSION`.
     pub(crate) fn data_type(&self) -> Option<String> {
-        self.policy.typed().then(|| self.stored.definition.resolver.clone())
+        self.policy.kind.has_data_type().then(|| self.stored.definition.resolver.clone())
     }
 
     /// The objects that can hold the wanted keys.
@@ -165,7 +165,7 @@ impl<'a> BackupItems<'a> {
     /// Lets the resolver decide between the versions of a record, as a get would.
     async fn resolved_values(&self, key: &Key, record: Record, now_ms: u64) -> Result<Vec<ExpiringValue>, Failure> {
         let writes = record.versions().iter().filter(|version| !Version::is_marker(version.dot)).count();
-        let versions = if writes > 1 && (self.policy.role.sees_values() || !self.policy.causal) {
+        let versions = if writes > 1 && (self.policy.role.sees_values() || !self.policy.kind.is_causal()) {
             let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
             let policy = Policy { resolver: *hash, ..self.policy };
             let values = Reading::of(&**sandbox, policy, [record]).into_merged_values(&**sandbox, key, now_ms);

@@ -179,9 +179,10 @@ pub struct Keyspace {
 impl Keyspace {
     /// The rules by which versions of a key supersede one another.
     #[must_use]
-    pub const fn policy(&self) -> Policy {
+    pub fn policy(&self) -> Policy {
         let resolver = if self.quarantined { ResolverHash::NONE } else { self.resolver_hash };
-        Policy { resolver, causal: self.is_causal(), role: self.role.of_plugin(), erases: self.mode.erases() }
+        let hides_deletes = self.mode == KeyspaceMode::CausalErasing;
+        Policy { kind: self.kind(), resolver, role: self.role.of_plugin(), hides_deletes }
     }
 
     #[must_use]
@@ -197,7 +198,7 @@ impl Keyspace {
     /// Whether the values are states of a data type (CRDT).
     #[must_use]
     pub const fn typed(&self) -> bool {
-        self.policy().typed()
+        matches!(self.role.of_plugin(), Role::DataType)
     }
 
     /// Whether the data type also takes puts and gets of whole values.

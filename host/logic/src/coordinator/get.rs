@@ -399,8 +399,8 @@ impl ReadOp {
 
     fn answer(&self, resolve: &dyn Resolve, wall_ms: u64) -> Reply {
         let reading = Reading::of(resolve, self.policy, self.records().cloned());
-        let context = self.policy.causal.then(|| reading.record.context());
-        let versions = if self.policy.typed() {
+        let context = self.policy.kind.is_causal().then(|| reading.record.context());
+        let versions = if self.policy.kind.has_data_type() {
             // Tombstones and expired versions are needed to decide which states count as deleted.
             reading.record.into_versions()
         } else if self.includes_deletes {

@@ -276,7 +276,11 @@ impl ListOp {
         // Filling a page can take several quorum reads. Quadruple the number of records with each read, to get past
         // long runs of deleted keys.
         let wanted = wanted.max(1).saturating_mul(1 << (2 * self.rounds).min(16));
-        let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
+        let most = if self.policy.role.sees_values() || self.policy.kind.has_data_type() {
+            PLUGIN_RECORDS_MAX
+        } else {
+            u32::MAX
+        };
         PageAsk {
             span,
             // Later owners get the highest record limit: they must cover the same key range as the first, and may have

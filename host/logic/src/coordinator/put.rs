@@ -84,7 +84,7 @@ impl ExpectedAnswer {
         match request.operation {
             Operation::Apply { .. } if request.question.is_some() => Self::AppliedAndViewed,
             Operation::Apply { .. } => Self::Applied,
-            Operation::Touch { .. } if policy.typed() => Self::Touched,
+            Operation::Touch { .. } if policy.kind.has_data_type() => Self::Touched,
             _ => Self::Written,
         }
     }
@@ -331,7 +331,7 @@ impl WriteOp {
     #[must_use]
     pub fn deferred_owners(&self) -> &[NodeId] {
         match self.home_sets {
-            [old, next] if old != 0 && !self.policy.causal && !self.is_ordered() => {
+            [old, next] if old != 0 && !self.policy.kind.is_causal() && !self.is_ordered() => {
                 &self.owners[(old | next).count_ones() as usize..]
             }
             _ => &[],
@@ -426,7 +426,7 @@ impl WriteOp {
             [0, 0] => stored,
             sets => stored.joint(sets, self.ordering).spread(Spread::default()),
         };
-        if !self.policy.causal && at_home.acked_by(self.ordering) {
+        if !self.policy.kind.is_causal() && at_home.acked_by(self.ordering) {
             self.stage = WriteStage::Ordered;
         }
         self.next_step()
@@ -443,7 +443,7 @@ impl WriteOp {
             let acks = self.tally.take_acks();
             self.uninformed |= acks & !(1 << owner);
             self.uncounted |= acks;
-        } else if delete < carried && !self.policy.causal {
+        } else if delete < carried && !self.policy.kind.is_causal() {
             self.uninformed |= u32::from(!self.tally.acked(owner)) << owner;
             self.uncounted |= 1 << owner;
             return;

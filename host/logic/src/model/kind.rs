@@ -196,7 +196,21 @@ impl KeyspaceKind {
         }
     }
 
-    const fn has_data_type(self) -> bool {
+    /// Whether each write supersedes exactly the versions in its causal context. See [`super::record`].
+    #[must_use]
+    pub const fn is_causal(self) -> bool {
+        matches!(self, Siblings | MergeAtRead | DataType | Documents)
+    }
+
+    /// Whether clients get causal contexts, and send them with their writes.
+    #[must_use]
+    pub const fn has_contexts(self) -> bool {
+        matches!(self, Siblings | MergeAtRead)
+    }
+
+    /// Whether the values are states of a data type (CRDT).
+    #[must_use]
+    pub const fn has_data_type(self) -> bool {
         match self {
             DataType | Documents | LinearizableDataType | LinearizableDocuments => true,
             LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,

@@ -1,6 +1,7 @@
 //! The interface to conflict resolvers, and the policy by which a keyspace resolves its conflicts.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
+use crate::model::kind::KeyspaceKind;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -28,21 +29,20 @@ impl core::fmt::Debug for ResolverHash {
 /// The rules by which the versions of a keyspace supersede one another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
+    pub kind: KeyspaceKind,
     /// The plugin that resolves siblings. With [`ResolverHash::NONE`], all siblings are kept.
     pub resolver: ResolverHash,
-    /// Each write carries a causal context, and supersedes exactly the versions in it. See [`crate::model::record`].
-    pub causal: bool,
-    /// The role of the keyspace's plugin: a CRDT, or a conflict resolver that runs on reads or on writes.
+    /// When that plugin is called, and with what.
     pub role: Role,
-    /// The store handles deletes and expiry, and the resolver sees only living values. See [`crate::model::erasure`].
-    pub erases: bool,
+    /// In a causal keyspace: whether the resolver merges only the values, and gets no tombstones.
+    pub hides_deletes: bool,
 }
 
 impl Policy {
-    /// Whether the values of the keyspace are states of a data type (CRDT).
+    /// The policy of a keyspace that hides no deletes from a resolver.
     #[must_use]
-    pub const fn typed(&self) -> bool {
-        matches!(self.role, Role::DataType)
+    pub const fn new(kind: KeyspaceKind, resolver: ResolverHash, role: Role) -> Self {
+        Self { kind, resolver, role, hides_deletes: false }
     }
 }
 

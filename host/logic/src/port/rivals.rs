@@ -3,6 +3,7 @@
 use super::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Siblings};
 use crate::model::erasure;
 use crate::model::id::Key;
+use crate::model::kind::KeyspaceKind;
 use crate::model::version::Version;
 use alloc::vec::Vec;
 
@@ -36,7 +37,8 @@ pub struct TwoConflicts {
 impl TwoConflicts {
     /// `None` if one call decides between the `rivals`.
     pub(crate) fn of(policy: Policy, key: &Key, rivals: &[Version]) -> Option<Self> {
-        let deletes = rivals.iter().filter(|version| version.is_tombstone() && policy.erases && !policy.causal);
+        let deletes =
+            rivals.iter().filter(|version| version.is_tombstone() && policy.kind == KeyspaceKind::ErasingResolver);
         let deleted = deletes.map(|delete| delete.written).max()?;
         let (old, later): (Vec<_>, Vec<_>) = rivals.iter().cloned().partition(|version| version.written <= deleted);
         (!later.is_empty()).then(|| Self { key: key.clone(), old, later })
@@ -79,7 +81,7 @@ mod tests {
 
     #[test]
     fn an_old_delete_is_judged_without_the_values_that_follow_it() {
-        let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger, erases: true };
+        let policy = Policy::new(KeyspaceKind::ErasingResolver, WORDS_PLUGIN, Role::WriteMerger);
         let values = [Some("deleted"), None, Some("eggs"), Some("milk")];
         let rivals: Vec<Version> =
             values.into_iter().zip(1..).map(|(value, at)| version(1, at, Hlc(at), value)).collect();

@@ -11,6 +11,7 @@ use mks_logic::index::dots::DotAllocator;
 use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
+use mks_logic::model::kind::KeyspaceKind;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
@@ -188,7 +189,7 @@ fn write(n: u64) -> WriteJob {
         trail: None,
     };
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
-    let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver, erases: false };
+    let policy = Policy::new(KeyspaceKind::LastWriteWins, ResolverHash([1; 32]), Role::Resolver);
     let (superseded, durability) = (Context::default(), Durability::Os);
     WriteJob::new(JobId(n), Write::new(key, version, superseded, WriteOrigin::Client, durability), policy)
 }

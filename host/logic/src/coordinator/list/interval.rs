@@ -125,7 +125,8 @@ impl ListOp {
             }
             versions.extend(record.last_write().map(|latest| Version { value: None, ..latest.clone() }));
         }
-        let context = (self.policy.causal && (is_stored || !self.policy.typed())).then(|| record.context());
+        let context = (if is_stored { self.policy.kind.is_causal() } else { self.policy.kind.has_contexts() })
+            .then(|| record.context());
         let listed = Listed { key, versions, context, value_bytes: 0, is_excluded: false };
         Ok(Some(Found { engine_key: engine_key.clone(), listed, view: None }))
     }
@@ -139,7 +140,7 @@ impl ListOp {
         wall_ms: u64,
     ) -> Result<Vec<Version>, OpError> {
         let policy = self.policy;
-        if policy.typed() {
+        if policy.kind.has_data_type() {
             return Ok(lineage::living_states(record.versions(), wall_ms));
         }
         if self.listing.show == Show::Deletable {

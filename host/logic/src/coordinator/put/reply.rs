@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 
 impl WriteOp {
     pub(super) fn answer(&self) -> Answer {
-        let context = (self.policy.causal && !self.policy.typed()).then(|| {
+        let context = self.policy.kind.has_contexts().then(|| {
             let mut context = self.write.superseded.clone();
             context.add(self.write.version.dot);
             context
@@ -55,7 +55,13 @@ impl WriteOp {
         let acks = self.tally.acks();
         let needed = self.tally.needed();
         let owners = self.tally.owners();
-        OpError::TooManySiblings { max: SIBLINGS_MAX as u32, acks, needed, owners, causal: self.policy.causal }
+        OpError::TooManySiblings {
+            max: SIBLINGS_MAX as u32,
+            acks,
+            needed,
+            owners,
+            causal: self.policy.kind.is_causal(),
+        }
     }
 
     /// The error for a write that can no longer reach its quorum.

@@ -5,6 +5,7 @@ use crate::cluster::Owners;
 use crate::model::context::Context;
 use crate::model::id::Key;
 use crate::model::id::{Dot, KeyspaceId};
+use crate::model::kind::KeyspaceKind;
 use crate::model::version::Lineage;
 use crate::port::Durability;
 use crate::port::{ResolverHash, Role};
@@ -30,7 +31,7 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
         lineage: Lineage::NONE,
         trail: None,
     };
-    let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver, erases: false };
+    let policy = Policy::new(KeyspaceKind::LastWriteWins, ResolverHash::NONE, Role::Resolver);
     let request = Request::new(Operation::Delete { key: key.clone() });
     WriteOp::new(
         Write::new(key, version, Context::default(), WriteOrigin::Client, Durability::Sync),
@@ -86,7 +87,7 @@ fn a_failed_write_reports_its_acknowledgements_and_refusals() {
 fn the_error_for_too_many_siblings_explains_how_to_resolve_them() {
     for (causal, way) in [(true, "with the context of that answer"), (false, "mks plugin alter NAME --release")] {
         let mut op = op(2);
-        op.policy.causal = causal;
+        op.policy.kind = if causal { KeyspaceKind::Siblings } else { KeyspaceKind::LastWriteWins };
         let refused = WriteOutcome::Refused(Refused::TooManySiblings);
         op.answered(NodeId(1), &refused);
         let WriteStep::Done(Err(error)) = op.answered(NodeId(2), &refused) else {

@@ -309,7 +309,7 @@ impl Node {
 
 /// Whether the filter needs the value of a data type, although the client has asked for something else.
 fn needs_own_view(policy: Policy, show: Show, is_filtered: bool) -> bool {
-    is_filtered && policy.typed() && show != Show::Values
+    is_filtered && policy.kind.has_data_type() && show != Show::Values
 }
 
 /// Builds the plugin's input for one key in the results of a range or a scan. `None` if the key needs no plugin call,
@@ -318,7 +318,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
     if show.is_stored() || versions.iter().all(Version::is_tombstone) {
         return None;
     }
-    if policy.typed() {
+    if policy.kind.has_data_type() {
         let states = States::of(versions);
         return match show {
             Show::Values => Some(PluginInput::View { states, text: Bytes::new() }),

@@ -81,7 +81,7 @@ impl Node {
         for Repair { owner, absent, mut versions, superseded } in repairs {
             // Skip versions older than the tombstone GC watermark, and leave them to anti-entropy. A read repair could
             // resurrect a deleted version whose tombstone is already purged.
-            versions.retain(|version| !self.gc.is_closed(&self.view, partition, version, policy.causal));
+            versions.retain(|version| !self.gc.is_closed(&self.view, partition, version, policy.kind.is_causal()));
             if versions.is_empty() {
                 continue;
             }

@@ -255,7 +255,9 @@ impl Node {
         for version in &missing {
             // Storing a version below the GC watermark could resurrect a deleted value. Answer `Busy` instead, so that
             // the client retries until anti-entropy has reconciled the key.
-            if self.store_refusal(place).is_some() || self.gc.is_closed(&self.view, place.1, version, policy.causal) {
+            if self.store_refusal(place).is_some()
+                || self.gc.is_closed(&self.view, place.1, version, policy.kind.is_causal())
+            {
                 return self.reject_busy(step, tag);
             }
             let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };

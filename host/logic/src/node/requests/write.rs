@@ -17,6 +17,7 @@ use crate::model::erasure;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::kind::Feature;
+use crate::model::kind::KeyspaceKind;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
@@ -155,7 +156,7 @@ impl Node {
         let policy = keyspace.policy();
         let durability = request.durability.unwrap_or(keyspace.durability);
         let replicas = self.replica_set(step.now.mono_us, key, request.sloppy, QuorumOptions::of(request))?;
-        if policy.causal && !replicas.counted().contains(&self.view.me) {
+        if policy.kind.is_causal() && !replicas.counted().contains(&self.view.me) {
             // This node has lost the key during a quorum read, or during the search for a receipt.
             return Err(OpError::NoDot { refused: Refused::NotOwner.to_string() });
         }
@@ -173,7 +174,7 @@ impl Node {
         let of_states = apply.iter().flat_map(|apply| &apply.seen).map(|state| state.written).max();
         let mut version =
             self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
-        let restored_dot = request.restored_dot().filter(|_| policy.causal && !policy.typed());
+        let restored_dot = if policy.kind.has_contexts() { request.restored_dot() } else { None };
         version.dot = restored_dot.unwrap_or(version.dot);
         let (origin, restores) = (WriteOrigin::Client, request.origin.restores());
         let write = Write { key: key.clone(), version, superseded, origin, durability, receipt, restores };
@@ -188,7 +189,9 @@ impl Node {
         op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
         op.claim = dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim);
         op.began = began;
-        if let Some(stored) = known.filter(|_| !policy.typed()).and_then(|(_, record)| record.versions().first()) {
+        if let Some(stored) =
+            known.filter(|_| !policy.kind.has_data_type()).and_then(|(_, record)| record.versions().first())
+        {
             self.continue_stored(step.now, &mut op, stored)?;
         }
         // The request id is marked only after all checks have passed. A backdated or restored version needs none: each
@@ -302,8 +305,8 @@ impl Node {
         let written = self.timestamp(step.now, above);
         let digest = value_digest(value.as_deref());
         let unallocated = Dot { node: self.view.me, incarnation: self.view.dot_incarnation(), counter: 0 };
-        let dot = if policy.causal { unallocated } else { self.next_dot() };
-        let lineage = if policy.erases && !policy.causal {
+        let dot = if policy.kind.is_causal() { unallocated } else { self.next_dot() };
+        let lineage = if policy.kind == KeyspaceKind::ErasingResolver {
             erasure::lineage_of_write(self.view.cluster_time(step.now).unix_ms(), Hlc::ZERO)
         } else {
             Lineage::NONE
@@ -473,7 +476,7 @@ impl Node {
             // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of
             // this node's clock.
             let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.write.version.written));
-            if op.policy.causal {
+            if op.policy.kind.is_causal() {
                 version.dot = op.write.version.dot;
                 version.lineage = op.write.version.lineage;
             }

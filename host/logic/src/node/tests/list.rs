@@ -1,9 +1,11 @@
 //! Tests of ranges and scans, on three nodes that each lack some of the writes.
 
 use crate::model::id::{Key, KeyspaceId, NodeId};
+use crate::model::kind::KeyspaceKind;
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
 use crate::node::test_cluster::TestCluster;
+use crate::port::Policy;
 use crate::port::{BACK_ROWS, ResolverHash, Role};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
@@ -32,13 +34,12 @@ pub(super) fn all(keyspace: KeyspaceId) -> Listing {
 /// Writes a version directly to the disks of `nodes` only.
 pub(super) fn write(cluster: &TestCluster, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
     let plain = job(key, version(nodes[0], at, Hlc(at), value));
-    let mut policy = plain.policy;
-    (policy.resolver, policy.causal, policy.role) = match key.keyspace {
-        CARTS => (ResolverHash::NONE, true, Role::Resolver),
-        TALLIES => (TALLY_PLUGIN, true, Role::DataType),
-        UNIONS => (UNION_PLUGIN, true, Role::ReadMerger),
-        WORDS => (WORDS_PLUGIN, false, Role::WriteMerger),
-        _ => (policy.resolver, false, Role::Resolver),
+    let policy = match key.keyspace {
+        CARTS => Policy::new(KeyspaceKind::Siblings, ResolverHash::NONE, Role::Resolver),
+        TALLIES => Policy::new(KeyspaceKind::DataType, TALLY_PLUGIN, Role::DataType),
+        UNIONS => Policy::new(KeyspaceKind::MergeAtRead, UNION_PLUGIN, Role::ReadMerger),
+        WORDS => Policy::new(KeyspaceKind::ValueResolver, WORDS_PLUGIN, Role::WriteMerger),
+        _ => plain.policy,
     };
     for node in nodes {
         let jobs = [WriteJob { policy, ..plain.clone().into_repair() }];

@@ -21,7 +21,7 @@ pub struct ConcurrentWrites {
 impl ConcurrentWrites {
     /// Compares the versions of the key of `job` before and after a commit.
     pub(super) fn find(job: &WriteJob, before: &[Row], after: &[Version]) -> Option<Self> {
-        if after.len() < 2 || !job.policy.causal || job.policy.typed() || job.write.restores {
+        if after.len() < 2 || !job.policy.kind.has_contexts() || job.write.restores {
             return None;
         }
         let was_stored = |version: &Version| before.binary_search_by_key(&version.dot, |row| row.dot).is_ok();

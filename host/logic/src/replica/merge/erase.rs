@@ -57,7 +57,7 @@ impl WorkingCopy {
     pub(super) fn refine_outcomes(&self, jobs: &[WriteJob], outcomes: &mut [WriteOutcome]) {
         for &i in &self.jobs {
             let Write { version: version @ Version { written, .. }, origin, .. } = &jobs[i].write;
-            if outcomes[i] != WriteOutcome::Stored || self.policy.causal {
+            if outcomes[i] != WriteOutcome::Stored || self.policy.kind.is_causal() {
                 continue;
             }
             // A later delete in this commit has removed the put, so the coordinator need not tell the other owners. An

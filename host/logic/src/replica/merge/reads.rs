@@ -5,6 +5,7 @@
 use crate::index::metadata::Row;
 use crate::model::erasure::{self, Survivors};
 use crate::model::id::Key;
+use crate::model::kind::KeyspaceKind;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
 use crate::port::{
@@ -62,7 +63,9 @@ pub(super) fn picked(resolve: &dyn Resolve, resolver: ResolverHash, versions: &[
 
 /// Whether the rules of [`erasure`] apply. A marker tells a node that has not yet heard of the keyspace's change.
 fn erases(policy: Policy, versions: &[Version]) -> bool {
-    !policy.causal && (policy.erases || versions.iter().any(|version| Version::is_marker(version.dot)))
+    !policy.kind.is_causal()
+        && (policy.kind == KeyspaceKind::ErasingResolver
+            || versions.iter().any(|version| Version::is_marker(version.dot)))
 }
 
 /// The merge of the records of one key, without superseded and erased versions. A resolver that needs only metadata has
@@ -94,10 +97,10 @@ impl Reading {
             record = Record::of_all(survivors.into_versions());
         } else if record.versions().len() > 1 && picks {
             match verdict(resolve, policy.resolver, record.versions()) {
-                Some(Verdict::Keep(row)) => record.keep(row as usize, policy.causal),
+                Some(Verdict::Keep(row)) => record.keep(row as usize, policy.kind.is_causal()),
                 Some(Verdict::KeepAll) => {}
                 // In a causal keyspace, such a resolver keeps all siblings anyway.
-                None => lacks_verdict = !policy.causal,
+                None => lacks_verdict = !policy.kind.is_causal(),
             }
         }
         Self { record, policy, lacks_verdict }
@@ -151,7 +154,7 @@ pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<I
 /// [`OpError::NoVerdict`] if they are [`TwoConflicts`], and this node has not heard that deletes erase.
 pub fn rivals(policy: Policy, key: &Key, mut versions: Vec<Version>, wall_ms: u64) -> Result<Vec<Version>, OpError> {
     if !erases(policy, &versions) {
-        versions.retain(|version| !(version.is_expired(wall_ms) || policy.erases && version.is_tombstone()));
+        versions.retain(|version| !(version.is_expired(wall_ms) || policy.hides_deletes && version.is_tombstone()));
         return Ok(versions);
     }
     // A value that has expired since the latest write still competes, as it does on the owners.
@@ -159,7 +162,7 @@ pub fn rivals(policy: Policy, key: &Key, mut versions: Vec<Version>, wall_ms: u6
     match survivors.take_old_conflict() {
         None => Ok(survivors.values),
         Some(conflict) if survivors.values.is_empty() => Ok(conflict),
-        Some(conflict) if policy.erases => Ok([conflict, survivors.values].concat()),
+        Some(conflict) if policy.kind == KeyspaceKind::ErasingResolver => Ok([conflict, survivors.values].concat()),
         Some(_) => Err(no_verdict(policy, key)),
     }
 }
@@ -193,7 +196,7 @@ pub fn visible(
             let values = rivals.iter().filter(|version| !version.is_absent(wall_ms)).count();
             // The siblings of a causal keyspace are concurrent, so none has replaced another. But a single value
             // beside a delete would look like the verdict.
-            if count > 1 && (values == 1 || values > 1 && !policy.causal) {
+            if count > 1 && (values == 1 || values > 1 && !policy.kind.is_causal()) {
                 return Err(no_verdict(policy, key));
             }
             rivals

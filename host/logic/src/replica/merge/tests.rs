@@ -7,6 +7,7 @@ use super::working_copy::SIBLING_BYTES_MAX;
 use super::*;
 use crate::index::digest::{Age, Range};
 use crate::model::id::Epoch;
+use crate::model::kind::KeyspaceKind;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::trail::Trail;
@@ -338,7 +339,7 @@ fn each_keyspace_uses_its_own_resolver() {
     let plugin = formed(1, (1, 1, 1)).keyspaces[&FIRST].resolver_hash;
     let first = |mut job: WriteJob| {
         job.write.key.keyspace = FIRST;
-        WriteJob { policy: Policy { resolver: plugin, causal: false, role: Role::Resolver, erases: false }, ..job }
+        WriteJob { policy: Policy::new(KeyspaceKind::MetadataResolver, plugin, Role::Resolver), ..job }
     };
     let jobs = [first(put("k", 1, 10)), put("k", 1, 10), first(put("k", 2, 11)), put("k", 2, 11)];
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &jobs);
@@ -377,8 +378,10 @@ fn a_conflicting_write_is_refused_as_busy_without_resolver_capacity() {
 #[test]
 fn a_refused_write_lets_no_old_delete_remove_a_later_value() {
     let disk = Disk::default();
-    let erasing =
-        |job: WriteJob| WriteJob { policy: Policy { erases: true, resolver: FIRST_PLUGIN, ..job.policy }, ..job };
+    let erasing = |job: WriteJob| WriteJob {
+        policy: Policy { kind: KeyspaceKind::ErasingResolver, resolver: FIRST_PLUGIN, ..job.policy },
+        ..job
+    };
     let delete = erasing(job(&key("k"), version(1, 1, Hlc::from_ms(10), None)));
     let value = version(2, 1, Hlc::from_ms(20), Some("later"));
     for write in [delete.clone(), erasing(job(&key("k"), value.clone())), delete] {

@@ -9,6 +9,7 @@ use crate::index::receipt::Receipt;
 use crate::model::context::Context;
 use crate::model::erasure::{KnownDelete, Marker, Survivors};
 use crate::model::id::{Dot, KeyspaceId, NodeId};
+use crate::model::kind::KeyspaceKind;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -122,7 +123,8 @@ impl WorkingCopy {
 
     /// Whether the rules of erasing deletes apply. A marker tells a node that has not yet heard of the switch.
     pub(super) fn erases(&self) -> bool {
-        self.policy.erases && !self.policy.causal || self.live.iter().any(|sibling| Version::is_marker(sibling.row.dot))
+        self.policy.kind == KeyspaceKind::ErasingResolver
+            || self.live.iter().any(|sibling| Version::is_marker(sibling.row.dot))
     }
 
     /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
@@ -159,7 +161,12 @@ impl WorkingCopy {
             if let WriteOutcome::DotAllocated(allocated) = outcome {
                 dot.counter = allocated.counter;
             }
-            self.receipts.push(Receipt { id, dot, written, epoch: (!self.policy.typed()).then_some(epoch) });
+            self.receipts.push(Receipt {
+                id,
+                dot,
+                written,
+                epoch: (!self.policy.kind.has_data_type()).then_some(epoch),
+            });
         }
         outcome
     }
@@ -187,10 +194,11 @@ impl WorkingCopy {
         // Reject a client's write unless it is newer than all other versions. Check even if the write is already
         // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
         // states.
-        let erases = !self.policy.causal && (self.policy.erases || job.write.version.lineage != Lineage::NONE);
+        let erases = !self.policy.kind.is_causal()
+            && (self.policy.kind == KeyspaceKind::ErasingResolver || job.write.version.lineage != Lineage::NONE);
         if let Some(latest) = self
             .later_than(&job.write.version, erases)
-            .filter(|_| job.write.origin.is_tentative() && !self.policy.typed())
+            .filter(|_| job.write.origin.is_tentative() && !self.policy.kind.has_data_type())
         {
             return WriteOutcome::StaleTimestamp { latest };
         }
@@ -268,7 +276,7 @@ impl WorkingCopy {
     /// Resolves a conflict by keeping only the winning version, at index `row`.
     pub(super) fn keep(&mut self, row: usize) {
         let only = self.live.swap_remove(row);
-        if self.policy.causal {
+        if self.policy.kind.is_causal() {
             // Mark the losing versions as superseded. Otherwise an owner that lacks the winning version could replicate
             // the losing versions back to this node.
             self.live.drain(..).for_each(|c| self.superseded.add(c.row.dot));
@@ -300,7 +308,7 @@ impl WorkingCopy {
             return Err(Refused::ContextTooLarge);
         }
         let versions = self.versions(ports, key)?;
-        if self.policy.typed() {
+        if self.policy.kind.has_data_type() {
             self.count_discarded(&versions);
         }
         self.stored = None;

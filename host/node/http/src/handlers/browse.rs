@@ -79,7 +79,7 @@ pub(super) async fn versions(State(handle): State<Handle>, Extension(caller): Ca
         let next = token_text(&handle.signer(&request).next_page_token(rest.as_ref()));
         Ok(json!({
             "partition": listing.span.partition.0,
-            "causal": reader.policy.causal,
+            "causal": reader.policy.kind.is_causal(),
             "owners": owners,
             "items": items,
             "next": next,

@@ -3,6 +3,7 @@
 use crate::mutation::Mutation;
 use crate::world::World;
 use mks_logic::model::erasure;
+use mks_logic::model::kind::KeyspaceKind;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::protocol::job::WriteJob;
@@ -18,8 +19,15 @@ impl World {
             Some(Mutation::BirthLost) => version.lineage.born = Hlc::ZERO,
             Some(Mutation::MarkerUnrepaired) => return !Version::is_marker(version.dot),
             Some(Mutation::ExpiredCompetes) => version.lineage.expired_by = Hlc::from_ms(1),
-            Some(Mutation::ResolverSeesDeletes) => (job.policy.erases, version.lineage) = (false, Lineage::NONE),
-            Some(Mutation::OldDeleteErases) if version.is_tombstone() && !job.policy.erases => {
+            Some(Mutation::ResolverSeesDeletes) => {
+                version.lineage = Lineage::NONE;
+                if job.policy.kind == KeyspaceKind::ErasingResolver {
+                    job.policy.kind = KeyspaceKind::MetadataResolver;
+                }
+            }
+            Some(Mutation::OldDeleteErases)
+                if version.is_tombstone() && job.policy.kind != KeyspaceKind::ErasingResolver =>
+            {
                 version.lineage = erasure::lineage_of_write(version.written.ms(), Hlc::ZERO);
             }
             Some(Mutation::ExpiryCutsOff) if version.lineage.expired_by > version.lineage.cutoff => {

@@ -51,7 +51,7 @@ impl Node {
     /// An owner coordinates a write itself, and any other node normally forwards it.
     fn route_write(&self, step: &Step<'_>, request: &Request, key: &Key, is_forwarded: bool) -> Result<Route, OpError> {
         // In a causal keyspace only an owner can allocate the dot of a write.
-        let needs_owner = self.view.keyspace(key.keyspace)?.policy().causal;
+        let needs_owner = self.view.keyspace(key.keyspace)?.policy().kind.is_causal();
         let place = self.view.place_of(key);
         let is_owner = self.owns(request, place);
         let last = self.attempts.last(request.request_id);

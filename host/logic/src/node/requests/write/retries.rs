@@ -20,13 +20,13 @@ impl Node {
     /// so that the write takes effect only once.
     pub(super) fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
-        if op.policy.typed() {
+        if op.policy.kind.has_data_type() {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
                 apply.action = ApplyAction::Rewrite(dot);
             }
         } else if op.write.version.is_touched() {
             // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
-        } else if op.policy.causal && op.write.superseded.covers(dot) {
+        } else if op.policy.kind.is_causal() && op.write.superseded.covers(dot) {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
             // earlier dot.
@@ -37,7 +37,7 @@ impl Node {
             // The first attempt's epoch is over. So write a new version, with a later timestamp that wins over the
             // first attempt.
             let written = self.timestamp(now, written);
-            let dot = if op.policy.causal { dot } else { op.write.version.dot };
+            let dot = if op.policy.kind.is_causal() { dot } else { op.write.version.dot };
             op.resume(Version { dot, written, ..op.write.version.clone() }, false);
             op.supersede_skipped(skipped);
         }

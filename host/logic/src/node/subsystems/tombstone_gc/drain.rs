@@ -18,7 +18,7 @@ use crate::protocol::job::{GcOutcome, GcWork};
 /// A causal write that restarts in a later epoch keeps its dot, so it still counts for its first epoch.
 fn oldest_epoch(op: &Op) -> Option<Epoch> {
     match &op.kind {
-        OpKind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.write.version.epoch)),
+        OpKind::Write { op, .. } if op.policy.kind.is_causal() => Some(op.began.min(op.write.version.epoch)),
         OpKind::Write { op, .. } => Some(op.write.version.epoch),
         OpKind::Plugin(op) => op.write_began(),
         OpKind::Dedup(op) => Some(op.began),

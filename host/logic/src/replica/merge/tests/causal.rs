@@ -5,6 +5,7 @@ use crate::index::digest::{Age, Range};
 use crate::index::dots::Allocated;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
+use crate::model::kind::KeyspaceKind;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::Policy;
@@ -166,8 +167,10 @@ fn a_context_with_a_future_dot_is_refused_and_changes_nothing() {
 fn a_version_that_a_resolver_drops_in_a_causal_keyspace_is_superseded() {
     let disk = Disk::default();
     let lww = formed(1, (1, 1, 1)).keyspaces[&crate::testing::LWW].policy();
-    let resolved =
-        |at, value| WriteJob { policy: Policy { causal: true, ..lww }, ..local_write(at, value, &Context::default()) };
+    let resolved = |at, value| WriteJob {
+        policy: Policy { kind: KeyspaceKind::Siblings, ..lww },
+        ..local_write(at, value, &Context::default())
+    };
     commit_group(&disk, &[resolved(10, "milk"), resolved(11, "eggs")]);
     assert_eq!(read(&disk).0, ["eggs"]);
     let dropped = Dot { counter: 10, ..version(1, 0, Hlc(1), None).dot };

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::Shadow;
+use crate::model::kind::KeyspaceKind;
 use crate::port::ResolverHash;
 use crate::replica::MetaCache;
 use crate::replica::shadow::Findings;
@@ -9,7 +10,7 @@ use crate::testing::{Tallies, UNION_PLUGIN, WORDS, WORDS_PLUGIN};
 use alloc::collections::BTreeMap;
 
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
-    let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger, erases: false };
+    let policy = Policy::new(KeyspaceKind::ValueResolver, WORDS_PLUGIN, Role::WriteMerger);
     let mut job = job(&key("k"), version(node, written, Hlc(written), words));
     job.write.key.keyspace = WORDS;
     WriteJob { policy, ..job }

@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
 
     /// The versions that are neither deleted nor expired.
     pub(super) fn alive<'v>(&self, versions: &'v [Version]) -> Vec<&'v Version> {
-        if self.policy.typed() {
+        if self.policy.kind.has_data_type() {
             lineage::alive(versions, self.now_ms).collect()
         } else {
             versions.iter().filter(|version| !version.is_absent(self.now_ms)).collect()
@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
 
     /// Whether a plugin computes what readers get from this number of stored values.
     pub(super) const fn needs_plugin(&self, values: usize) -> bool {
-        self.policy.typed() && values > 0 || self.policy.role.sees_values() && values > 1
+        self.policy.kind.has_data_type() && values > 0 || self.policy.role.sees_values() && values > 1
     }
 
     /// The one value that the keyspace's plugin computes for `key`. `None` if it gives none, or several.

@@ -115,7 +115,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             let alive = self.reader.alive(&listed.versions);
-            let values = if self.reader.policy.typed() { alive.len().min(1) } else { alive.len() };
+            let values = if self.reader.policy.kind.has_data_type() { alive.len().min(1) } else { alive.len() };
             if values == 0 || self.wanted.siblings && values == 1 {
                 continue;
             }
@@ -137,7 +137,7 @@ impl<'a> Search<'a> {
         row.insert("values".into(), values.into());
         row.insert("value_bytes".into(), alive.iter().map(|version| version.value_bytes()).sum::<usize>().into());
         row.insert("expires_ms".into(), lineage::expires_ms(alive.iter().copied()).into());
-        let value = if self.reader.policy.typed() {
+        let value = if self.reader.policy.kind.has_data_type() {
             // A failing plugin costs only the preview. The key's own page shows the error.
             self.reader.computed(&listed.key).await.unwrap_or_default()
         } else {

@@ -121,7 +121,7 @@ fn describe(reader: &Reader<'_>, version: &Version, state: &str) -> Map<String, 
     // No reader may get an expired value, and only its plugin understands the state of a data type.
     if let Some(value) = &version.value
         && !version.is_expired(reader.now_ms)
-        && !reader.policy.typed()
+        && !reader.policy.kind.has_data_type()
     {
         put(&mut object, "value", value);
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mks_logic::index::digest::DigestTable;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Key, KeyspaceId};
+use mks_logic::model::kind::KeyspaceKind;
 use mks_logic::model::time::{Hlc, MonoUs};
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
@@ -182,6 +183,11 @@ fn view(job: u64, keyspace: u8, until: MonoUs) -> Job {
 }
 
 fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
+    let kind = match role {
+        Role::DataType => KeyspaceKind::DataType,
+        Role::WriteMerger => KeyspaceKind::ValueResolver,
+        _ => KeyspaceKind::LastWriteWins,
+    };
     WriteJob::new(
         JobId(job),
         Write::new(
@@ -200,7 +206,7 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
             WriteOrigin::Client,
             Durability::Os,
         ),
-        Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role, erases: false },
+        Policy::new(kind, ResolverHash([keyspace; 32]), role),
     )
 }
 

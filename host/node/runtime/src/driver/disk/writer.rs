@@ -257,7 +257,7 @@ fn value_bytes(job: &Job) -> usize {
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> Option<usize> {
     let Job::Write(job) = work else { return Some(0) };
     let (key, policy) = (&job.write.key, job.policy);
-    if !policy.causal && policy.role == Role::Resolver {
+    if !policy.kind.is_causal() && policy.role == Role::Resolver {
         return Some(0);
     }
     let known = parts.meta_cache.get(&key.engine_key(parts.partition_bits));

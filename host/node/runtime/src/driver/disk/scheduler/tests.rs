@@ -3,6 +3,7 @@
 use super::*;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Key};
+use mks_logic::model::kind::KeyspaceKind;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::port::{Durability, Policy};
@@ -30,6 +31,11 @@ fn write(arrival: u64, of: (KeyspaceId, ResolverHash), role: Role) -> QueuedWrit
 
 fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob {
     let (dot, epoch) = (Dot::default(), Epoch(1));
+    let kind = match role {
+        Role::DataType => KeyspaceKind::DataType,
+        Role::WriteMerger => KeyspaceKind::ValueResolver,
+        _ => KeyspaceKind::LastWriteWins,
+    };
     WriteJob::new(
         JobId(1),
         Write::new(
@@ -48,7 +54,7 @@ fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob
             WriteOrigin::Client,
             Durability::Os,
         ),
-        Policy { resolver, causal: false, role, erases: false },
+        Policy::new(kind, resolver, role),
     )
 }
 
