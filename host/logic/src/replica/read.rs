@@ -1,12 +1,14 @@
-//! Reads one record, or its digest, from this node's store.
+//! Reads one record, its digest or the receipt of a write from this node's store.
 
 use super::ports::{MetaCache, Ports};
 use crate::index::metadata::RecordMeta;
-use crate::index::receipt::{self, ReceiptId};
-use crate::model::id::Key;
+use crate::index::receipt::{self, Receipt};
+use crate::model::id::{Dot, Key};
 use crate::model::record::{DecodeError, Record};
+use crate::model::version::{Lineage, Version};
 use crate::port::{Store, StoreError, Table};
-use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
+use crate::protocol::job::ReceiptJob;
+use crate::protocol::message::{ReadOutcome, Refused, Want};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
@@ -43,14 +45,21 @@ pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
     })
 }
 
-/// Answers that the operation `id` was not applied here, if it has no receipt. Only the writer may report a receipt,
-/// because the record must be durable first.
-pub(super) fn rule_out_receipt(store: &dyn Store, id: ReceiptId) -> WriteOutcome {
-    match receipt::find(store, id) {
-        Ok(None) => WriteOutcome::DedupAnswer(None),
-        Ok(Some(_)) => WriteOutcome::Refused(Refused::Busy),
-        Err(error) => WriteOutcome::Refused(refusal(&error)),
-    }
+/// Finds an earlier attempt of a write by its receipt: see [`WriteOutcome::DedupAnswer`].
+///
+/// [`WriteOutcome::DedupAnswer`]: crate::protocol::message::WriteOutcome::DedupAnswer
+pub(super) fn find_attempt(ports: Ports<'_>, job: &ReceiptJob) -> Result<Option<(Dot, Record)>, Refused> {
+    let receipt = receipt::find(ports.store, job.id).map_err(|error| refusal(&error))?;
+    let Some(Receipt { dot, written, epoch, .. }) = receipt else { return Ok(None) };
+    // One batch has stored the receipt and the record, but the cache may not have that record yet.
+    let record = read(ports.store, &job.key.engine_key(ports.partition_bits))?;
+    // Only the receipt of a put or a delete has an epoch. An operation is a part of all later states.
+    let Some(epoch) = epoch else { return Ok(Some((dot, record))) };
+    let without_value =
+        || Version { dot, written, epoch, expires_ms: 0, digest: 0, value: None, lineage: Lineage::NONE, trail: None };
+    let stored = record.versions().iter().find(|version| version.dot == dot).cloned();
+    let version = stored.or_else(|| record.superseded().covers(dot).then(without_value));
+    Ok(Some((dot, version.map(Record::of).unwrap_or_default())))
 }
 
 pub(super) fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {

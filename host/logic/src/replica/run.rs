@@ -1,6 +1,7 @@
 //! Runs a disk job against a store. The server, the simulator and the tests all use this one function.
 
 use crate::protocol::job::{Done, Job, Outcome};
+use crate::protocol::message::WriteOutcome;
 use crate::replica::{self, Ports, TypePlugins, bound, hint, moves, pack, purge, read, scrub, sync};
 use alloc::boxed::Box;
 use core::slice;
@@ -16,7 +17,9 @@ impl Job {
         let outcome = match &self {
             Self::Write(job) => Outcome::Written(replica::merge_writes(ports, slice::from_ref(job)).0.remove(0)),
             Self::Read(job) => Outcome::Found(replica::find(ports, &job.key, job.want)),
-            Self::Receipt(job) => Outcome::Written(read::rule_out_receipt(ports.store, job.id)),
+            Self::Receipt(job) => Outcome::Written(
+                read::find_attempt(ports, job).map_or_else(WriteOutcome::Refused, WriteOutcome::DedupAnswer),
+            ),
             Self::List(job) => {
                 let page;
                 (page, damaged) = replica::read_page(ports, &job.ask);

@@ -79,11 +79,6 @@ impl NodeView {
             && self.rank(now_us, owners.iter().copied(), Work::Write).is_slow(self.me, quorum)
     }
 
-    /// Whether this node's commits are slow, whatever those of other nodes are.
-    pub(crate) const fn has_slow_commits(&self) -> bool {
-        self.own_speed.report().disk.write_us > SLOW_MARGIN_US
-    }
-
     fn is_in_own_zone(&self, node: NodeId) -> bool {
         let zone = |node| self.state.members.get(&node).map(|member| &member.zone);
         zone(node) == zone(self.me)

@@ -7,7 +7,7 @@ use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{ApplyAction, Job, WriteJob};
+use crate::protocol::job::{Job, WriteJob};
 use crate::protocol::message::Refused;
 use crate::protocol::write::Write;
 use alloc::boxed::Box;
@@ -50,9 +50,7 @@ pub(crate) fn submit_write(cx: &mut NodeContext<'_>, acceptor: &mut Acceptor, mu
         job.allocate_dot = Some(cx.clock.latest().0);
     }
     cx.jobs.note_value(job.job, version.value_bytes());
-    if let Some(id) = *receipt
-        && job.apply.as_ref().is_none_or(|apply| apply.action != ApplyAction::Dedup)
-    {
+    if let Some(id) = *receipt {
         cx.jobs.note_receipt(job.job, id);
     }
     // A stored version of a linearizable key counts as a Paxos vote, so even a repair must be fsynced.

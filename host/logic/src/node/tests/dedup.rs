@@ -1,7 +1,7 @@
 //! Tests of deduplication: before an owner applies a retried write of a causal keyspace, it asks the other owners.
 
 use super::backups::{cluster, put, run};
-use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
+use super::solo::{START_MS, Solo, own_lookup, reply, sends, tag};
 use crate::cluster::{Addresses, BootIds, ChangeRequest, DEDUP_EPOCH_LEVEL, Entry, Keyspace, LEVEL, State};
 use crate::coordinator::retry::uuid_v7;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
@@ -18,7 +18,6 @@ use crate::protocol::job::{ApplyAction, Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
-use crate::protocol::timing::DiskDelay;
 use crate::testing::{CARTS, TALLIES, done, formed, key, non_owner, owners, version};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -85,7 +84,7 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     let out = solo.submit(add(true));
     let (to, tag, _) = asked(&out);
     assert_eq!(to, [N2, N3]);
-    assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
+    assert_eq!(solo.feed(done(own_lookup(&out), Outcome::Written(none()))), []);
     assert_eq!(solo.written(N2, tag, none()), []);
     // Node 3 has not said whether it already applied the retried operation, so the coordinator asks again, and asks
     // only node 3.
@@ -101,7 +100,7 @@ fn only_a_retry_without_an_fsync_waits_for_an_owner_whose_machine_has_restarted(
         let mut solo = solo();
         let out = solo.submit(Request { durability: Some(durability), ..add(true) });
         let (_, tag, _) = asked(&out);
-        solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+        solo.feed(done(own_lookup(&out), Outcome::Written(none())));
         solo.written(N2, tag, none());
         !solo.written(N3, tag, WriteOutcome::DedupUnknown { known_ms: 1_000, has_synced: true }).is_empty()
     };
@@ -139,7 +138,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
 fn a_retry_is_not_applied_while_an_owner_is_silent_and_the_error_names_it() {
     let mut solo = solo();
     let out = solo.submit(Request { deadline_ms: Some(1_000), ..add(true) });
-    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.feed(done(own_lookup(&out), Outcome::Written(none())));
     solo.written(N2, asked(&out).1, none());
     let out = solo.after(1_001);
     let error = OpError::EarlierAttempt { silent: vec![N3] };
@@ -154,7 +153,7 @@ fn a_first_attempt_ends_when_a_retry_on_another_node_claims_it() {
     let first = solo.submit(add(false));
     let claim = Hlc::from_ms(solo.now.wall_ms);
     let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim, epoch: None });
-    let job = own_write(&out).0;
+    let job = own_lookup(&out);
     let answer = solo.feed(done(job, Outcome::Written(none())));
     assert!(matches!(
         &sends(&answer)[..],
@@ -173,7 +172,7 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let (_, tag, claim) = asked(&out);
     let later = Hlc(claim.0 + 5);
     let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim: later, epoch: None });
-    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "a receipt lookup: {out:?}");
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Receipt(_)))), "a receipt lookup: {out:?}");
     let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim, epoch: None });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
@@ -224,7 +223,7 @@ fn removed(at_ms: i64) -> State {
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });
-    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.feed(done(own_lookup(&out), Outcome::Written(none())));
     let tag_of = |(_, message)| if let Message::Dedup { tag, .. } = message { Some(tag) } else { None };
     let tag = sends(&out).into_iter().find_map(tag_of).unwrap();
     let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
@@ -251,11 +250,10 @@ fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
 }
 
 #[test]
-fn a_stalled_owner_checks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
+fn an_owner_looks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
     let mut solo = solo();
     let first = solo.submit(add(false));
     assert!(applied(&mut solo, &first, &Record::default()).is_some());
-    solo.feed(Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
     let claim = Hlc::from_ms(solo.now.wall_ms);
     let has_lookup = [id(), ReceiptId(1), ReceiptId(1)].map(|id| {
         let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id, claim, epoch: None });
@@ -357,7 +355,7 @@ fn a_first_attempt_after_a_pause_does_not_wait_for_a_removed_member() {
     let cart = Key { keyspace: CARTS, ..key("k") };
     let out = solo.submit(Request { request_id: Some(uuid_v7(solo.now.wall_ms, 1)), ..put(&cart, "first") });
     let Some((_, Message::Dedup { tag, claim: Hlc::ZERO, .. })) = sends(&out).pop() else { panic!("{out:?}") };
-    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.feed(done(own_lookup(&out), Outcome::Written(none())));
     let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
     assert!(
         out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(job)) if job.write.origin.is_tentative())),
@@ -411,7 +409,7 @@ fn a_retry_through_a_lagging_node_waits_for_the_ring_and_asks_its_owners() {
     let mut solo = Solo::member(1, &state);
     let out = solo.submit(add(true));
     let (_, tag, _) = asked(&out);
-    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.feed(done(own_lookup(&out), Outcome::Written(none())));
     solo.written(N2, tag, none());
     assert_eq!(solo.written(N3, tag, WriteOutcome::StaleEpoch { current: Epoch(3) }), []);
     state = State { epoch: Epoch(3), level: LEVEL, ..formed(4, (3, 2, 2)) };

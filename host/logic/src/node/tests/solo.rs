@@ -36,7 +36,7 @@ impl Solo {
     /// Submits the retry of a causal write, and answers for all owners that they have no receipt of it.
     pub(super) fn retry_without_receipt(&mut self, request: Request) -> Vec<Effect> {
         let (asked, none) = (self.submit(request), WriteOutcome::DedupAnswer(None));
-        let mut out = self.feed(done(own_write(&asked).0, Outcome::Written(none.clone())));
+        let mut out = self.feed(done(own_lookup(&asked), Outcome::Written(none.clone())));
         for (owner, message) in sends(&asked) {
             let Message::Dedup { tag, .. } = message else { panic!("{message:?} is no search for a receipt") };
             out.extend(self.receive(owner, Message::Written { tag, outcome: none.clone() }));
@@ -228,4 +228,10 @@ pub(super) fn write_of(key: &Key, version: Version, origin: WriteOrigin) -> Mess
         ring_digest,
         write: Write::new(key.clone(), version, superseded, origin, durability),
     }
+}
+
+/// The id of the job that looks for a receipt in the node's own store.
+pub(super) fn own_lookup(effects: &[Effect]) -> JobId {
+    let lookup = |effect: &Effect| if let Effect::Disk(Job::Receipt(job)) = effect { Some(job.job) } else { None };
+    effects.iter().find_map(lookup).unwrap_or_else(|| panic!("no lookup in {effects:?}"))
 }

@@ -38,7 +38,7 @@ pub enum Job {
     Write(Box<WriteJob>),
     /// Reads a record or its digest.
     Read(ReadJob),
-    /// Confirms that an operation has left no receipt. It answers like a write with [`ApplyAction::Dedup`].
+    /// Looks for the receipt of a write that a client retries. Its outcome is a [`WriteOutcome::DedupAnswer`].
     Receipt(ReceiptJob),
     /// Reads one page of records for a range or a scan.
     List(ListJob),
@@ -176,7 +176,7 @@ impl Job {
     fn damaged_key(&self, outcome: &Outcome) -> Option<Key> {
         match (self, outcome) {
             (_, Outcome::Compared(Found::Damaged(key))) => Some(key.clone()),
-            (Self::Read(ReadJob { key, .. }), _) => {
+            (Self::Read(ReadJob { key, .. }) | Self::Receipt(ReceiptJob { key, .. }), _) => {
                 (outcome.refusal() == Some(Refused::DamagedRecord)).then(|| key.clone())
             }
             _ => None,

@@ -119,8 +119,6 @@ pub enum ApplyAction {
     /// A retry of the CRDT operation with this dot, which was applied but may have missed its quorum. Only replicates
     /// the current state again.
     Rewrite(Dot),
-    /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
-    Dedup,
 }
 
 impl ApplyAction {
@@ -132,7 +130,7 @@ impl ApplyAction {
             Self::Put(value) => [&b"\0put"[..], &value_digest(Some(value)).to_le_bytes()].concat().into(),
             Self::Touch => Bytes::from_static(b"\0touch"),
             Self::Delete => Bytes::from_static(b"\0delete"),
-            Self::Rewrite(_) | Self::Dedup => Bytes::new(),
+            Self::Rewrite(_) => Bytes::new(),
         }
     }
 
@@ -141,7 +139,7 @@ impl ApplyAction {
     pub const fn payload(&self) -> Option<&Bytes> {
         match self {
             Self::Operate(input) | Self::Put(input) | Self::Replace(input) | Self::Fill(input) => Some(input),
-            Self::Touch | Self::Delete | Self::Rewrite(_) | Self::Dedup => None,
+            Self::Touch | Self::Delete | Self::Rewrite(_) => None,
         }
     }
 }
@@ -154,10 +152,11 @@ pub struct ReadJob {
     pub want: Want,
 }
 
-/// Looks for the receipt of an operation without waiting for the queued writes.
+/// Looks for the receipt of a causal write, and reads what that write has left of itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReceiptJob {
     pub job: JobId,
+    pub key: Key,
     pub id: ReceiptId,
 }
 

@@ -8,7 +8,6 @@ use crate::index::receipt::{self, Receipt};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Incarnation};
 use crate::model::lineage::{self, Cutoffs};
-use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{NewState, States, StoreError, TypeError, validate_state};
@@ -128,18 +127,11 @@ impl WorkingCopy {
     ) -> WriteOutcome {
         let Write { key, version: new, origin, .. } = &job.write;
         let Ok(known) = self.receipt(job, ports) else { return WriteOutcome::Refused(Refused::Store) };
-        if apply.action == ApplyAction::Dedup && known.is_none() {
-            return WriteOutcome::DedupAnswer(None);
-        }
         if self.failed.is_some() {
             // This `Stored` is a placeholder. The record has already failed in this group commit, so the commit
             // replaces the outcome with that error.
             self.jobs.push(i);
             return WriteOutcome::Stored;
-        }
-        if let (ApplyAction::Dedup, Some(known)) = (&apply.action, known) {
-            self.jobs.push(i);
-            return self.dedup(job, known, ports);
         }
         if origin.is_tentative()
             && let Some(latest) = self.latest_except(new.dot).filter(|at| *at >= new.written)
@@ -259,10 +251,8 @@ impl WorkingCopy {
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Touch if states.is_empty() => {
-                Ok(NewContent::tombstone(lineage))
-            }
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => repeat(expires_ms),
+            ApplyAction::Rewrite(_) | ApplyAction::Touch if states.is_empty() => Ok(NewContent::tombstone(lineage)),
+            ApplyAction::Rewrite(_) | ApplyAction::Fill(_) => repeat(expires_ms),
             ApplyAction::Touch => repeat(job.write.version.expires_ms),
         }
     }
@@ -282,33 +272,6 @@ impl WorkingCopy {
         let Some(id) = job.write.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
-    }
-
-    /// Answers a coordinator that retries a write which this replica has applied: see [`WriteOutcome::DedupAnswer`].
-    fn dedup(
-        &mut self,
-        job: &WriteJob,
-        Receipt { dot, written, epoch, .. }: Receipt,
-        ports: Ports<'_>,
-    ) -> WriteOutcome {
-        let versions = match self.versions(ports, &job.write.key.engine_key(ports.partition_bits)) {
-            Ok(versions) => versions,
-            Err(refused) => return WriteOutcome::Refused(refused),
-        };
-        let record = match epoch {
-            None => Record::of_all(versions).with_superseded(&self.superseded),
-            Some(epoch) => {
-                let superseded =
-                    self.superseded.covers(dot).then(|| Version { dot, written, epoch, ..job.write.version.clone() });
-                versions
-                    .into_iter()
-                    .find(|version| version.dot == dot)
-                    .or(superseded)
-                    .map(Record::of)
-                    .unwrap_or_default()
-            }
-        };
-        WriteOutcome::DedupAnswer(Some((dot, record)))
     }
 
     /// Merges the local versions with those from the coordinator's quorum read, as the input of a CRDT write. Omits

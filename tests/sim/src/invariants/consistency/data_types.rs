@@ -21,7 +21,7 @@ use crate::sim_state::expiry::{Expiries, Expiry};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::event::Effect;
-use mks_logic::protocol::job::{ApplyAction, Job};
+use mks_logic::protocol::job::Job;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -35,10 +35,7 @@ impl Invariant for DataTypes {
     fn after_step(&mut self, _: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         let lacks_plugin = |effect: &&Effect| match effect {
             Effect::Disk(Job::Plugin(job)) => job.plugin == ResolverHash::NONE,
-            Effect::Disk(Job::Write(job)) => {
-                let runs = job.apply.as_ref().is_some_and(|apply| apply.action != ApplyAction::Dedup);
-                runs && job.policy.resolver == ResolverHash::NONE
-            }
+            Effect::Disk(Job::Write(job)) => job.apply.is_some() && job.policy.resolver == ResolverHash::NONE,
             _ => false,
         };
         let call = effects.iter().find(lacks_plugin);

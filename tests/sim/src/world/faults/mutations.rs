@@ -156,7 +156,7 @@ impl World {
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),
-                    ApplyAction::Dedup | ApplyAction::Delete | ApplyAction::Replace(_) | ApplyAction::Fill(_) => {}
+                    ApplyAction::Delete | ApplyAction::Replace(_) | ApplyAction::Fill(_) => {}
                     ApplyAction::Put(_) | ApplyAction::Touch => {}
                     ApplyAction::Rewrite(_) => {
                         apply.action = done.last().cloned().map_or(apply.action.clone(), ApplyAction::Operate)

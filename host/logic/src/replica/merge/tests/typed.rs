@@ -10,6 +10,7 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction};
+use crate::protocol::job::{Job, JobId, Outcome, ReceiptJob};
 use crate::testing::{Disk, FakeResolver, TALLIES, formed, job, key, version};
 use bytes::Bytes;
 
@@ -152,18 +153,17 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 
-fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
-    job.with_receipt(ReceiptId(id))
-}
-
-/// Sends a deduplication query, which asks whether the replica has stored an operation.
+/// Asks whether the replica has stored an operation.
 fn dedup(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
-    let apply = Some(Apply::new(ApplyAction::Dedup));
-    let job = WriteJob { apply, allocate_dot: None, ..operate(1, "", &Record::default()).into_repair() };
-    match commit_group(disk, &[with_receipt(job, id)]).remove(0) {
-        WriteOutcome::DedupAnswer(known) => known,
+    let job = Job::Receipt(ReceiptJob { job: JobId(1), key: tally(), id: ReceiptId(id) });
+    match job.run(disk.ports(&FakeResolver::Work)).outcome {
+        Outcome::Written(WriteOutcome::DedupAnswer(known)) => known,
         other => panic!("{other:?}"),
     }
+}
+
+fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
+    job.with_receipt(ReceiptId(id))
 }
 
 #[test]
@@ -191,10 +191,8 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
 fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));
-    let apply = Some(Apply::new(ApplyAction::Dedup));
-    let asks = WriteJob { apply, allocate_dot: None, ..operate(1, "", &Record::default()).into_repair() };
     let first = with_receipt(operate(10, "a", &Record::default()), 7);
-    let outcomes = commit_group(&disk, &[first, with_receipt(asks, 7)]);
+    let outcomes = commit_group(&disk, &[first, with_receipt(operate(11, "a", &Record::default()), 7)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Store), WriteOutcome::Refused(Refused::Store)]);
     disk.fail(None);
     assert_eq!(dedup(&disk, 7), None);
