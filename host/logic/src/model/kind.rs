@@ -218,7 +218,8 @@ impl KeyspaceKind {
         }
     }
 
-    const fn is_linearizable(self) -> bool {
+    #[must_use]
+    pub const fn is_linearizable(self) -> bool {
         match self {
             Linearizable | LinearizableDataType | LinearizableDocuments => true,
             LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,

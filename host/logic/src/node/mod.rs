@@ -30,6 +30,7 @@ mod op_table;
 mod subsystems;
 mod wiring;
 mod placement;
+mod admission;
 mod owner;
 mod requests;
 mod peers;

@@ -1,23 +1,24 @@
-//! The node as a replica: checks the reads and writes that coordinators send, and starts disk jobs for them.
+//! The node as a replica: starts disk jobs for the reads and writes that coordinators send, if it admits them.
 //!
 //! A refusal is sent at once. Otherwise [`Node::job_done`] sends the answer when the disk job ends.
 
+use super::admission::Access;
 use super::shared::context::context;
 use super::shared::jobs::JobFor;
 use super::shared::ring_digests::RingMatch;
 use super::subsystems::acceptor::{HeldOffer, VoteRecipient};
-use super::subsystems::local_store::{admit_key, admit_partition, submit_write};
+use super::subsystems::local_store::submit_write;
 use super::{Node, Step};
 use crate::cluster::Duty;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
-use crate::port::{Durability, Policy};
+use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::WriteJob;
 use crate::protocol::job::{Job, ListJob, ReadJob};
-use crate::protocol::message::{Message, PageOutcome, PaxosAsk, ReadOutcome, Refused, Tag, Vote, Want, WriteOutcome};
-use crate::protocol::page::PageAsk;
+use crate::protocol::message::Declined;
+use crate::protocol::message::{Message, PaxosAsk, Refused, Tag, Vote, Want};
 use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::VecDeque;
 
@@ -50,44 +51,38 @@ impl Node {
             self.defer_message(step, from, message);
             return;
         }
-        match ring_digest
-            .filter(|_| self.view.accepts_epoch(epoch))
-            .map_or(RingMatch::Same, |ring_digest| self.view.ring_digests.compare(epoch, ring_digest))
-        {
+        let ring_match = match ring_digest {
+            Some(ring_digest) if self.view.accepts_epoch(epoch) => self.view.ring_digests.compare(epoch, ring_digest),
+            _ => RingMatch::Same,
+        };
+        match ring_match {
             RingMatch::Same => {}
             // The coordinator uses a different ring, from a past epoch that this process never saw. Answer
             // `StaleEpoch`, so that the coordinator retries with the current ring.
-            RingMatch::Unknown => return self.decline(step, from, &message, None),
+            RingMatch::Unknown => {
+                return self.decline(step, from, &message, Declined::StaleEpoch { current: self.view.state.epoch });
+            }
             RingMatch::Other => {
                 self.record_fork(from);
-                return self.decline(step, from, &message, Some(Refused::RingMismatch));
+                return self.decline(step, from, &message, Refused::RingMismatch.into());
             }
         }
         match message {
             Message::Write { tag, write, .. } => self.serve_write(step, from, tag, write),
-            Message::Read { tag, key, want, .. } => {
-                let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
-                let outcome = match admitted {
-                    _ if !self.view.accepts_epoch(epoch) => ReadOutcome::StaleEpoch { current: self.view.state.epoch },
-                    Ok(_) if !self.view.may_in(self.view.place_of(&key).1, Duty::Count) => {
-                        ReadOutcome::Refused(Refused::Rebuilding)
-                    }
-                    Ok(_) if self.scrub.may_lack_writes(&key) => ReadOutcome::Refused(Refused::Busy),
-                    Ok(_) => {
-                        let job = self.new_job(JobFor::Peer { node: from, tag });
-                        step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
-                        return;
-                    }
-                    // The coordinator is in an older epoch, in which this read may have been valid. Answer
-                    // `StaleEpoch`, so that the coordinator retries.
-                    Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.view.state.epoch => {
-                        ReadOutcome::StaleEpoch { current: self.view.state.epoch }
-                    }
-                    Err(refused) => ReadOutcome::Refused(refused),
-                };
-                self.send(step, from, Message::Found { tag, outcome });
-            }
-            Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, tag, epoch, ask),
+            Message::Read { tag, key, want, .. } => match self.admit(step, Access::Read(&key, epoch)) {
+                Ok(_) => {
+                    let job = self.new_job(JobFor::Peer { node: from, tag });
+                    step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
+                }
+                Err(declined) => self.send(step, from, Message::Found { tag, outcome: declined.into() }),
+            },
+            Message::List { tag, ask, .. } => match self.admit(step, Access::List(&ask.span, epoch)) {
+                Ok(_) => {
+                    let job = self.new_job(JobFor::Peer { node: from, tag });
+                    step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
+                }
+                Err(declined) => self.send(step, from, Message::Listed { tag, outcome: declined.into() }),
+            },
             Message::Paxos { tag, key, ask, .. } => {
                 self.serve_paxos(step, VoteRecipient { node: from, tag }, key, epoch, ask)
             }
@@ -110,53 +105,22 @@ impl Node {
             self.early.bytes += bytes;
             self.early.messages.push_back((from, message));
         } else {
-            self.decline(step, from, &message, Some(Refused::Busy));
+            self.decline(step, from, &message, Refused::Busy.into());
         }
     }
 
-    /// Sends a refusal of a peer's request. If `refused` is `Some`, the answer gives that reason. Otherwise the answer
-    /// is `StaleEpoch`.
-    fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
-        let current = self.view.state.epoch;
-        match *message {
+    /// Answers a peer's request without serving it.
+    fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, declined: Declined) {
+        let answer = match *message {
             Message::Write { tag, .. } | Message::StoreHint { tag, .. } => {
-                let outcome = refused.map_or(WriteOutcome::StaleEpoch { current }, WriteOutcome::Refused);
-                self.send(step, from, Message::Written { tag, outcome });
+                Message::Written { tag, outcome: declined.into() }
             }
-            Message::Read { tag, .. } => {
-                let outcome = refused.map_or(ReadOutcome::StaleEpoch { current }, ReadOutcome::Refused);
-                self.send(step, from, Message::Found { tag, outcome });
-            }
-            Message::List { tag, .. } => {
-                let outcome = refused.map_or(PageOutcome::StaleEpoch { current }, PageOutcome::Refused);
-                self.send(step, from, Message::Listed { tag, outcome });
-            }
-            Message::Paxos { tag, .. } => {
-                let vote = refused.map_or(Vote::StaleEpoch { current }, Vote::Refused);
-                self.send(step, from, Message::Voted { tag, vote });
-            }
-            _ => impossible(),
-        }
-    }
-
-    /// Starts the disk job that reads one page of a range or a scan for a coordinator, or refuses the request.
-    fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, epoch: Epoch, ask: PageAsk) {
-        let current = self.view.state.epoch;
-        let outcome = match admit_partition(&context!(self, step), &self.moves, ask.span.keyspace, ask.span.partition) {
-            _ if !self.view.accepts_epoch(epoch) => PageOutcome::StaleEpoch { current },
-            Ok(_) if !self.view.may_in(ask.span.partition, Duty::Count) => PageOutcome::Refused(Refused::Rebuilding),
-            Ok(_) if self.span_may_lack_writes(&ask.span) => PageOutcome::Refused(Refused::Busy),
-            Ok(_) => {
-                let job = self.new_job(JobFor::Peer { node: from, tag });
-                step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
-                return;
-            }
-            // The coordinator is in an older epoch, in which this node may have owned the requested keys. Answer
-            // `StaleEpoch`, so that the coordinator retries.
-            Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
-            Err(refused) => PageOutcome::Refused(refused),
+            Message::Read { tag, .. } => Message::Found { tag, outcome: declined.into() },
+            Message::List { tag, .. } => Message::Listed { tag, outcome: declined.into() },
+            Message::Paxos { tag, .. } => Message::Voted { tag, vote: declined.into() },
+            _ => return impossible(),
         };
-        self.send(step, from, Message::Listed { tag, outcome });
+        self.send(step, from, answer);
     }
 
     /// Starts the disk job for a peer's write, or refuses the write.
@@ -168,58 +132,6 @@ impl Node {
             }
             Err(outcome) => self.send(step, from, Message::Written { tag, outcome }),
         }
-    }
-
-    /// Returns the policy under which this owner stores a write of the coordinator `from`, or else its answer.
-    pub(crate) fn admit_write(
-        &mut self,
-        step: &mut Step<'_>,
-        from: NodeId,
-        write: &Write,
-    ) -> Result<Policy, WriteOutcome> {
-        let late = self.refusal_if_closed(write);
-        let epoch = write.quorum_epoch();
-        if epoch.is_some_and(|epoch| !self.view.accepts_epoch(epoch)) {
-            Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
-        } else if epoch.is_some() && !self.view.may_in(self.view.place_of(&write.key).1, Duty::Count) {
-            // Its answer would also say that it has seen no later write, and no delete.
-            Err(WriteOutcome::Refused(Refused::Rebuilding))
-        } else if let Some(outcome) = late {
-            Err(outcome)
-        } else if self.jobs.large_bytes() >= self.view.limits.operations_bytes_max {
-            Err(WriteOutcome::Refused(Refused::Busy))
-        } else if self.view.is_from_future(step.now, from, write.version.written) {
-            Err(WriteOutcome::Refused(Refused::TimestampFromFuture))
-        } else {
-            let current = self.view.state.epoch;
-            admit_key(&mut context!(self, step), &self.moves, &write.key).map_err(|refused| match refused {
-                // The coordinator is in an older epoch, in which this write may have been valid. Answer `StaleEpoch`,
-                // so that the coordinator retries.
-                Refused::NotOwner | Refused::UnknownKeyspace if epoch.is_some_and(|epoch| epoch < current) => {
-                    WriteOutcome::StaleEpoch { current }
-                }
-                refused => WriteOutcome::Refused(refused),
-            })
-        }
-    }
-
-    /// Returns the refusal for a write that is so old that tombstone GC may have purged a later delete. Storing such a
-    /// write could bring back a deleted value.
-    fn refusal_if_closed(&self, write: &Write) -> Option<WriteOutcome> {
-        // Just after a start, this node does not know yet how far tombstone GC has got. It can't tell whether the write
-        // is too old to store safely, so answer `Busy`.
-        if !self.gc.knows_purged() || !write.origin.is_new() && !self.view.may(Duty::TakeRepairs) {
-            return Some(WriteOutcome::Refused(Refused::Busy));
-        }
-        let partition = write.key.place(self.view.state.partition_bits).partition;
-        let causal = self.view.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
-        let closed = !write.is_repeat() && self.gc.is_closed(&self.view, partition, &write.version, causal);
-        // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
-        // coordinator retry with a later one.
-        closed.then(|| match write.origin.is_new() {
-            true => WriteOutcome::StaleTimestamp { latest: self.gc.timestamp_lower_bound(&self.view, partition) },
-            false => WriteOutcome::Refused(Refused::Closed),
-        })
     }
 
     /// Why the local store takes no job of a client for this partition now: the partition is in doubt, it is being
@@ -268,9 +180,9 @@ impl Node {
         epoch: Epoch,
         ask: PaxosAsk,
     ) {
-        let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
-        let admitted = self.acceptor.admit(&mut context!(self, step), &self.gc, &self.scrub, &key, epoch, admitted);
+        let admitted = self.admit(step, Access::Read(&key, epoch)).map_err(Vote::from);
         let served = admitted.and_then(|policy| {
+            self.acceptor.check_may_vote(&mut context!(self, step), &self.gc, policy).map_err(Vote::Refused)?;
             match ask {
                 PaxosAsk::Peek(want) => self.acceptor.peek(&mut context!(self, step), recipient, key, want),
                 PaxosAsk::Prepare { ballot } => {

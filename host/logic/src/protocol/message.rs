@@ -269,6 +269,37 @@ pub enum PageOutcome {
     Refused(Refused),
 }
 
+/// Why an owner has not served a request. It converts into the answer to each kind of request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Declined {
+    /// The coordinator must send the request again once it has reached the epoch `current`.
+    StaleEpoch {
+        current: Epoch,
+    },
+    Refused(Refused),
+}
+
+impl From<Refused> for Declined {
+    fn from(refused: Refused) -> Self {
+        Self::Refused(refused)
+    }
+}
+
+macro_rules! from_declined {
+    ($($answer:ty),*) => {$(
+        impl From<Declined> for $answer {
+            fn from(declined: Declined) -> Self {
+                match declined {
+                    Declined::StaleEpoch { current } => Self::StaleEpoch { current },
+                    Declined::Refused(refused) => Self::Refused(refused),
+                }
+            }
+        }
+    )*};
+}
+
+from_declined!(WriteOutcome, ReadOutcome, PageOutcome, Vote);
+
 /// Why an owner refused a request. The owner's data is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum Refused {

@@ -375,8 +375,8 @@ impl Node {
 
     /// Handles the answer of an owner or a fallback node to a write. Replies to the client once the quorum is decided.
     ///
-    /// The same message type also answers hint deliveries, read repairs, and duplicate checks for retried CRDT
-    /// operations. This function passes those answers to their handlers.
+    /// The same message also answers hint deliveries, read repairs, and lookups of receipts. This function passes those
+    /// answers to their handlers.
     pub(crate) fn on_written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             if !self.dedup_answered(step, tag, owner, outcome)

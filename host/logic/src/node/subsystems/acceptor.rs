@@ -13,9 +13,8 @@ mod offers;
 pub(crate) use offers::HeldOffer;
 
 use super::Subsystem;
-use super::scrub::Scrubber;
 use super::tombstone_gc::TombstoneGc;
-use crate::cluster::{Duty, Keyspace};
+use crate::cluster::Keyspace;
 use crate::model::id::{Epoch, Key, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
@@ -135,34 +134,20 @@ impl Acceptor {
         self.promises.highest()
     }
 
-    /// Checks that this node may vote on `key` in the coordinator's `epoch`. `admitted` is the store's verdict.
-    pub(crate) fn admit(
+    /// Checks that this node is ready to vote in a keyspace with this policy.
+    pub(crate) fn check_may_vote(
         &mut self,
         cx: &mut NodeContext<'_>,
         gc: &TombstoneGc,
-        scrub: &Scrubber,
-        key: &Key,
-        epoch: Epoch,
-        admitted: Result<Policy, Refused>,
-    ) -> Result<Policy, Vote> {
-        let current = cx.view.state.epoch;
-        let policy = match admitted {
-            _ if !cx.view.accepts_epoch(epoch) => return Err(Vote::StaleEpoch { current }),
-            Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => {
-                return Err(Vote::StaleEpoch { current });
-            }
-            admitted => admitted.map_err(Vote::Refused)?,
-        };
-        if !cx.view.keyspace(key.keyspace).is_ok_and(Keyspace::is_linearizable) {
+        policy: Policy,
+    ) -> Result<(), Refused> {
+        if !policy.kind.is_linearizable() {
             cx.stats.invalid_messages += 1;
-            return Err(Vote::Refused(Refused::Damaged));
-        }
-        if !cx.view.may_in(cx.view.place_of(key).1, Duty::Count) {
-            return Err(Vote::Refused(Refused::Rebuilding));
+            return Err(Refused::Damaged);
         }
         let is_ready = self.load_promises(cx) && gc.knows_purged() && cx.view.state.has_living(cx.view.me);
         let is_full = self.prepares.len() >= cx.view.limits.disk_jobs_max;
-        if is_ready && !is_full && !scrub.may_lack_writes(key) { Ok(policy) } else { Err(Vote::Refused(Refused::Busy)) }
+        if is_ready && !is_full { Ok(()) } else { Err(Refused::Busy) }
     }
 
     /// Checks that a ballot is at least `least`, and fits the clocks. Tombstone GC may have purged earlier ballots.
