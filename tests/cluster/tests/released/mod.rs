@@ -229,7 +229,7 @@ async fn a_released_single_node_on_bitcask_opens_with_all_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is_replaced() {
     let case = Case::named("cluster-fjall");
-    let archive = archives(case).into_iter().find(|path| path.to_string_lossy().contains("b3251cc")).unwrap();
+    let archive = archive_of_an_old_cluster();
     let mut cluster = unpacked(case, &archive);
     let (_, mut answers) = answers::read(&cluster.path(ANSWERS));
     // This answer names node 3 as a holder of the plugin.
@@ -249,4 +249,22 @@ async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is
         until_prints(&cluster, &ready, "serves").await;
     }
     assert_answers(cluster.node(4), &answers, &archive);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_survivor_of_a_cluster_of_an_old_release_serves_after_a_recovery() {
+    let mut cluster = unpacked(&Case { nodes: 1, ..*Case::named("cluster-fjall") }, &archive_of_an_old_cluster());
+    cluster.node_mut(1).start();
+    until_prints(&cluster, "mks recover --plan", "Survivors").await;
+    crate::security::installs(&cluster, "mks recover --yes");
+    until_prints(&cluster, "mks put after recovery && mks get after", "recovery").await;
+    let (_, answers) = answers::read(&cluster.path(ANSWERS));
+    let gets = answers.into_iter().filter(|answer| answer.command[0] == "get");
+    assert_answers(cluster.node(1), &Vec::from_iter(gets), &archive_of_an_old_cluster());
+}
+
+/// The files of three nodes of 0.3.0, whose level is below the one from which nodes serve.
+fn archive_of_an_old_cluster() -> std::path::PathBuf {
+    let mut all = archives(Case::named("cluster-fjall")).into_iter();
+    all.find(|path| path.to_string_lossy().contains("b3251cc")).unwrap()
 }
