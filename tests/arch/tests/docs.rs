@@ -183,47 +183,21 @@ fn no_two_pages_create_the_same_keyspace() {
     assert!(creators.len() > 10, "the commands were not found");
 }
 
-/// Paths in the tree of crates: `crate  task`, and below it, indented, `folder, folder  task`.
-fn tree(page: &str) -> Vec<String> {
-    let section = page.split("\n## Crates\n").nth(1).unwrap_or_default();
-    let block = section.split("```").nth(1).and_then(|block| block.split_once('\n')).map_or("", |(_, lines)| lines);
-    let (mut top, mut paths) = (String::new(), Vec::new());
-    for line in block.lines().filter(|line| !line.trim().is_empty()) {
-        let names = line.trim_start().split("  ").next().unwrap_or_default();
-        let nested = line.starts_with("  ");
-        for name in names.split(", ").map(|name| name.trim_end_matches([',', '/'])) {
-            if nested {
-                let source = format!("{top}/src/{name}");
-                let plain = format!("{top}/{name}");
-                paths.push(if root().join(&source).exists() { source } else { plain });
-            } else {
-                top = name.to_owned();
-                paths.push(top.clone());
-            }
-        }
-    }
-    paths
-}
-
-/// Folders of a crate's sources that hold more than tests.
-fn top_folders(name: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(root().join(name).join("src")).into_iter().flatten().flatten();
-    let folders = entries.filter(|entry| entry.path().is_dir());
-    let holds_code = |path: &Path| {
-        let files = std::fs::read_dir(path).into_iter().flatten().flatten();
-        files.map(|file| file.file_name()).any(|file| file != "tests.rs" && file != "tests")
-    };
-    folders.map(|entry| entry.path()).filter(|path| holds_code(path)).map(|path| shown(&path)).collect()
+/// The first word of each line in the first block of code of a section.
+fn listed(page: &str, heading: &str) -> BTreeSet<String> {
+    let section = page.split(&format!("\n## {heading}\n")).nth(1).unwrap_or_default();
+    let lines = section.split("```").nth(1).unwrap_or_default().lines().skip(1);
+    lines.filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect()
 }
 
 #[test]
-fn the_architecture_page_names_every_crate_and_every_top_folder() {
-    let named = tree(&read(&root().join(ARCHITECTURE)));
-    let ghosts: Vec<&String> = named.iter().filter(|path| !root().join(path).is_dir()).collect();
-    assert!(ghosts.is_empty(), "{ARCHITECTURE} names what is not there: {ghosts:#?}");
-    let folders = crates().into_iter().flat_map(|name| top_folders(&name).into_iter().chain([name]));
-    let missing: Vec<String> = folders.filter(|path| !named.contains(path)).collect();
-    assert!(missing.is_empty(), "the tree of {ARCHITECTURE} lacks: {missing:#?}");
+fn the_architecture_page_names_every_crate_and_every_module_of_the_logic() {
+    let page = read(&root().join(ARCHITECTURE));
+    let entry = |name: String| if name.starts_with("plugins/") { "plugins/*".to_owned() } else { name };
+    assert_eq!(listed(&page, "Crates"), crates().into_iter().map(entry).collect());
+    let logic = read(&root().join("host/logic/src/lib.rs"));
+    let modules = logic.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+    assert_eq!(listed(&page, "The modules of the logic"), modules.map(str::to_owned).collect());
 }
 
 #[test]
