@@ -122,11 +122,15 @@ impl Salvage {
             Ok(Some(Self { condition: Condition::Exact, .. })) => (None, condition),
             _ => (None, Condition::Outdated),
         };
-        lacking = lacking.filter(|_| condition == Condition::Exact && vital.iter().all(is_readable));
+        if lacking.is_some() && (condition != Condition::Exact || !vital.iter().all(is_readable)) {
+            lacking = None;
+        }
         let mut copy = TableCopy { new, batch: Vec::new(), bytes: 0, entries: 0, progress };
-        for (table, start) in vital.into_iter().filter(|_| lacking.is_some()) {
-            if !readable::read(old, table, start, &mut |key, value| copy.put(table, key, value))?.is_empty() {
-                return Err(StoreError::Io("the damaged store has failed while it was copied".into()));
+        if lacking.is_some() {
+            for (table, start) in vital {
+                if !readable::read(old, table, start, &mut |key, value| copy.put(table, key, value))?.is_empty() {
+                    return Err(StoreError::Io("the damaged store has failed while it was copied".into()));
+                }
             }
         }
         if condition == Condition::Exact {

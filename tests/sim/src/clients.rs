@@ -198,8 +198,10 @@ impl Clients {
 
     /// Randomly replaces a get with a range read or scan near its key. Returns other requests unchanged.
     fn page_of(&mut self, request: Request, sim: &SimState) -> Request {
-        let lists = sim.plan.lists && request.operation.reads();
-        let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::generate(&mut self.pages, key));
+        if !sim.plan.lists || !request.operation.reads() {
+            return request;
+        }
+        let listing = request.operation.key().and_then(|key| lists::generate(&mut self.pages, key));
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
 
@@ -215,7 +217,8 @@ impl Clients {
             // Set no explicit quorum in runs that change the replication factor N. The quorum could become too small,
             // or larger than N.
             _ if plan.faults.has(Fault::Copies) || plan.follows_cluster() => None,
-            _ => plan.full_read_quorum().filter(|_| !writes).or(chosen),
+            _ if writes => chosen,
+            _ => plan.full_read_quorum().or(chosen),
         }
     }
 
@@ -297,7 +300,10 @@ impl Clients {
     /// request is not pending.
     pub fn replied(&mut self, ticket: Ticket, reply: &Reply, sim: &mut SimState) -> Option<PendingRequest> {
         let pending = self.open.remove(&ticket)?;
-        if let Some(client) = pending.client.filter(|_| reply.is_ok() && self.loses_ack(&pending, sim)) {
+        if let Some(client) = pending.client
+            && reply.is_ok()
+            && self.loses_ack(&pending, sim)
+        {
             self.to_retry[client] = Some(pending.clone());
             return Some(pending);
         }
@@ -316,7 +322,9 @@ impl Clients {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
         let lost: Vec<PendingRequest> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
         for pending in lost.iter().filter(|pending| !pending.request.operation.reads()) {
-            if let Some(client) = pending.client.filter(|_| self.retries.chance(80)) {
+            if let Some(client) = pending.client
+                && self.retries.chance(80)
+            {
                 self.to_retry[client] = Some(pending.clone());
             }
         }

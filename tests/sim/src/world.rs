@@ -127,7 +127,8 @@ impl World {
     /// Sends a request to a node and waits for the reply. For each written key, `observed` has the values that the
     /// client had seen.
     pub fn send_and_wait(&mut self, node: NodeId, (request, observed): (Request, Vec<Observed>)) {
-        let quorum = request.quorum.or(self.sim.plan.full_read_quorum().filter(|_| request.operation.reads()));
+        let full_quorum = if request.operation.reads() { self.sim.plan.full_read_quorum() } else { None };
+        let quorum = request.quorum.or(full_quorum);
         let request = Request { quorum, ..request };
         let ticket = self.clients.register(None, node, (request.clone(), observed), &mut self.sim);
         self.step(node, Input::Client { ticket, request });

@@ -164,8 +164,10 @@ fn fixed_seeds_with_validators_and_filters_hold() {
         "copies compared",
     ];
     // Fewer seeds than usual may miss a path.
-    for what in rare.into_iter().filter(|_| seeds >= FIXED / INSPECTORS_DIVISOR) {
-        assert!(count(what) > 0, "no {what}: {:?}", total.inspections);
+    if seeds >= FIXED / INSPECTORS_DIVISOR {
+        for what in rare {
+            assert!(count(what) > 0, "no {what}: {:?}", total.inspections);
+        }
     }
 }
 

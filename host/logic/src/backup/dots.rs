@@ -58,7 +58,10 @@ impl SiblingDots {
         let restored = || present.iter().map(|version| version.dot).filter(|dot| self.of(*dot).is_some());
         let is_double = |dot: &Dot| restored().any(|other| other.counter == dot.counter && other < *dot);
         let span = |Dot { node, incarnation, counter }| Span { node, incarnation, first: counter, last: counter };
-        let kept = restored().min().filter(|_| restored().any(|dot| is_double(&dot)))?;
+        if !restored().any(|dot| is_double(&dot)) {
+            return None;
+        }
+        let kept = restored().min()?;
         Some((self.of(kept)?, kept.counter, restored().filter(is_double).map(span).collect()))
     }
 

@@ -129,7 +129,7 @@ impl KeyRestore {
         record: &Record,
         attempt: Attempt,
     ) -> Result<Progress, OpError> {
-        let closed = state.backups.restores.get(&key.keyspace).filter(|_| attempt.undo.is_none());
+        let closed = if attempt.undo.is_none() { state.backups.restores.get(&key.keyspace) } else { None };
         let mode = attempt.undo.map(|undo| undo.mode).or(closed.map(|restore| restore.mode));
         let (keyspace, mode) =
             state.keyspaces.get(&key.keyspace).zip(mode).ok_or(OpError::UnknownKeyspace(key.keyspace))?;
@@ -215,7 +215,8 @@ impl KeyRestore {
         };
         let context = self.context.clone();
         let condition = self.condition;
-        let leading_after = self.leading_after.filter(|_| index + 1 < self.writes.all.len());
+        let is_last = index + 1 >= self.writes.all.len();
+        let leading_after = if is_last { None } else { self.leading_after };
         let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
         let backdated_after = self.backdated_after.or(leading_after);
         let request = Request { expires_ms, context, condition, backdated_after, ..request(operation) };

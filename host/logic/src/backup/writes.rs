@@ -70,7 +70,7 @@ impl RestoreWrites {
         // Another resolver may prefer a delete to later writes. It also needs the deletes of an open conflict.
         let keeps_deletes = matches!(kind, KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver);
         let write = |(version, number): (&&Version, u64)| Write {
-            value: version.value.clone().filter(|_| !version.is_absent(wall_ms)),
+            value: if version.is_absent(wall_ms) { None } else { version.value.clone() },
             expires_ms: version.expires_ms,
             number,
         };
@@ -83,9 +83,10 @@ impl RestoreWrites {
 
     /// Asks the data type, if the keyspace has one, for the value of the state.
     pub(super) fn view_state(&mut self, keyspace: &Keyspace, types: &dyn DataTypes) -> Result<(), OpError> {
-        let Some(state) = self.all.first().and_then(|write| write.value.clone()).filter(|_| self.is_typed) else {
+        if !self.is_typed {
             return Ok(());
-        };
+        }
+        let Some(state) = self.all.first().and_then(|write| write.value.clone()) else { return Ok(()) };
         let value =
             types.view(keyspace.resolver_hash, &[state], &Bytes::new()).map_err(|error| OpError::Type { error })?;
         self.shown = vec![VisibleValue { digest: value_digest(Some(&value)), expires_ms: 0 }];

@@ -24,7 +24,7 @@ impl State {
         self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
-        let of_plugin = of_plugin.filter(|_| before < self.epoch);
+        let of_plugin = if before < self.epoch { of_plugin } else { None };
         self.record_plugin_history(&signed, of_plugin);
         Ok(applied)
     }

@@ -309,7 +309,8 @@ impl State {
     fn open_restored(&mut self, keyspaces: &BTreeMap<KeyspaceId, u128>, is_complete: bool) -> Result<(), Refusal> {
         keyspaces.iter().try_for_each(|(keyspace, id)| self.restore_of(*keyspace, *id).map(drop))?;
         for id in keyspaces.keys() {
-            if let Some(restore) = self.backups.restores.remove(id).filter(|_| is_complete) {
+            let restore = self.backups.restores.remove(id);
+            if is_complete && let Some(restore) = restore {
                 self.end_restored_loss(*id, restore.epoch);
             }
         }

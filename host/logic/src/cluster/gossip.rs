@@ -351,7 +351,10 @@ impl Membership {
     /// Decodes and validates a datagram. The datagram must be complete, come from a member, and be addressed to this
     /// node. If it belongs to an indirect probe, the third node involved must be a member too.
     fn admit(&self, from: NodeId, incarnation: Incarnation, data: &[u8]) -> Result<Datagram, Dropped> {
-        let known = self.roster.get(&from).filter(|_| from != self.me).ok_or(Dropped::Stranger)?;
+        if from == self.me {
+            return Err(Dropped::Stranger);
+        }
+        let known = self.roster.get(&from).ok_or(Dropped::Stranger)?;
         if incarnation != *known {
             return Err(if incarnation < *known { Dropped::Stale } else { Dropped::Ahead });
         }

@@ -145,7 +145,7 @@ impl State {
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
-        let forgotten = self.history.front().filter(|_| self.history.len() >= HISTORY_MAX).map_or(0, after);
+        let forgotten = if self.history.len() >= HISTORY_MAX { self.history.front().map_or(0, after) } else { 0 };
         let periodic = self.history.iter().filter(|event| event.what == PERIODIC);
         forgotten + periodic.map(|event| after(event).min(event.times.into())).sum::<u64>()
     }
@@ -178,7 +178,7 @@ impl State {
         }
         let now = self.change.as_ref().map(|change| (change.id, change.moving));
         let begins = matches!(signed.entry, Entry::Begin { .. } | Entry::BeginCopies { .. });
-        if let Some((id, moving)) = now.filter(|_| begins) {
+        if begins && let Some((id, moving)) = now {
             let copies = self.change.iter().flat_map(|change| &change.copies);
             let of = |(id, copies): (&KeyspaceId, &Copies)| {
                 let keyspace = self.keyspaces.get(id)?;

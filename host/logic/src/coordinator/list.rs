@@ -267,7 +267,7 @@ impl ListOp {
     /// fingerprints of those records. The recipient then returns only the records that differ.
     fn request_for(&self, owner: &OwnerProgress) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
-        let lead = self.lead_page().filter(|_| owner.asked != Some(true));
+        let lead = if owner.asked == Some(true) { None } else { self.lead_page() };
         let span = match lead.and_then(|page| page.stop.as_ref()) {
             Some(stop) => span.split(stop).0,
             None => span.clone(),

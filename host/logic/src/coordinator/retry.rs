@@ -274,7 +274,7 @@ mod tests {
             let output = Some(Bytes::from(alloc::vec![7; bytes]));
             cache.begin(id, 1, false);
             cache.end(id, identity(1), &applied(output.clone()));
-            assert_eq!(cache.begin(id, 1, false), Seen::Done(applied(output.filter(|_| kept))));
+            assert_eq!(cache.begin(id, 1, false), Seen::Done(applied(if kept { output } else { None })));
         }
     }
 

@@ -38,7 +38,7 @@ impl PurgeEntries {
     pub fn keys(self, engine_key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let partition = Place::of_engine_key(engine_key).map(|place| place.partition);
         let deleted = partition.zip(self.deleted).map(|(p, epoch)| tombstones::entry_key(p, epoch, engine_key));
-        let expires = partition.filter(|_| self.expires_s != 0);
+        let expires = if self.expires_s == 0 { None } else { partition };
         deleted.into_iter().chain(expires.map(|p| expiry::entry_key(p, self.expires_s, engine_key)))
     }
 

@@ -146,8 +146,7 @@ impl Version {
         let written = all.iter().map(|version| version.written).max().unwrap_or_default();
         let epoch = all.iter().map(|version| version.epoch).max().unwrap_or_default();
         let forever = all.iter().any(|version| version.expires_ms == 0);
-        let ends = all.iter().map(|version| version.expires_ms).filter(|_| !forever).max();
-        let expires_ms = ends.unwrap_or(0);
+        let expires_ms = if forever { 0 } else { all.iter().map(|version| version.expires_ms).max().unwrap_or(0) };
         let digest = value_digest(Some(&value));
         let about = [written.0, epoch.0, expires_ms, digest].map(u64::to_le_bytes).concat();
         let dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: xxh3_64(&about).max(1) };

@@ -96,7 +96,7 @@ impl States {
     /// The only state, if it needs neither a join nor trimming.
     #[must_use]
     pub fn single(&self) -> Option<&Bytes> {
-        self.whole.first().filter(|_| self.whole.len() == 1 && self.straddling.is_empty())
+        if self.whole.len() == 1 && self.straddling.is_empty() { self.whole.first() } else { None }
     }
 
     #[must_use]

@@ -119,7 +119,7 @@ impl Request {
     /// The dot that a restore has chosen for a sibling. It travels as the request id.
     #[must_use]
     pub fn restored_dot(&self) -> Option<Dot> {
-        self.request_id.filter(|_| self.origin.restores()).and_then(Version::restored_dot)
+        if self.origin.restores() { self.request_id.and_then(Version::restored_dot) } else { None }
     }
 
     /// The size of all keys, values and contexts of the request.

@@ -131,7 +131,10 @@ impl Hint {
             return None;
         }
         let (mut versions, superseded) = Record::decode(&rest).ok()?.into_parts();
-        let version = versions.pop().filter(|_| versions.is_empty())?;
+        if versions.len() != 1 {
+            return None;
+        }
+        let version = versions.pop()?;
         Some(Self { id, key: Key { keyspace, partition_key, sort_key }, version, superseded, counted })
     }
 }

@@ -125,7 +125,7 @@ impl PageBuilder<'_> {
             Err(error) => {
                 let refused =
                     if matches!(error, DecodeError::FutureFormat(_)) { Refused::Store } else { Refused::DamagedRecord };
-                let key = Key::from_engine_key(engine_key).filter(|_| refused == Refused::DamagedRecord);
+                let key = if refused == Refused::DamagedRecord { Key::from_engine_key(engine_key) } else { None };
                 self.failed = Some((refused, key));
                 ControlFlow::Break(())
             }

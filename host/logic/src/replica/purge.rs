@@ -161,7 +161,8 @@ impl PurgeBatch<'_> {
             Some((entry.clone(), entry.slice_ref(of_tombstone.or_else(of_expiry)?)))
         };
         let (entries, records): (Vec<Bytes>, Vec<Bytes>) = keys.iter().filter_map(record_of).unzip();
-        let (mut bytes, mut next) = (0, Ok(keys.last().filter(|_| keys.len() == PART_MAX).cloned()));
+        let resume_after = if keys.len() == PART_MAX { keys.last().cloned() } else { None };
+        let (mut bytes, mut next) = (0, Ok(resume_after));
         self.ports.store.get_each(Table::Records, &records, &mut |at, value| {
             let value = match value {
                 Ok(value) => value.unwrap_or_default(),
@@ -205,7 +206,7 @@ impl PurgeBatch<'_> {
             let needed = self.visit(key, value).unwrap_or_default();
             self.batch.extend(needed.puts(key));
         }
-        Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
+        Ok(if more { rows.pop().map(|(key, _)| key) } else { None })
     }
 
     /// Adds the record's deletion to the batch if it may be purged now. If it can only be purged later, returns the

@@ -196,7 +196,8 @@ fn is_intact(ports: Ports<'_>, place: Place, bytes: &mut u64) -> bool {
     let attempt = |_| {
         // Taking a snapshot waits for a running commit, so this is no busy loop.
         let (before, snapshot) = (ports.digests.bucket_sum(place), ports.store.snapshot());
-        before.filter(|_| before == ports.digests.bucket_sum(place)).map(|digest| (digest, snapshot))
+        let digest = before?;
+        (ports.digests.bucket_sum(place) == before).then_some((digest, snapshot))
     };
     let Some((mut rest, snapshot)) = (0..SNAPSHOT_ATTEMPTS).find_map(attempt) else { return false };
     let (start, end) = (place.partition.bucket_start(place.bucket), place.partition.bucket_end(place.bucket));

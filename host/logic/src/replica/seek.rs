@@ -47,7 +47,10 @@ pub fn sample(
     let mut found = Vec::new();
     let mut place = Some(Bytes::copy_from_slice(&(u64::from(from.0) << 48 | u64::from(keyspace.0)).to_be_bytes()));
     for _ in 0..seeks_max {
-        let Some(start) = place.take_if(|_| found.len() < count_max) else { break };
+        if found.len() >= count_max {
+            break;
+        }
+        let Some(start) = place.take() else { break };
         store.scan(Table::Records, &start, None, &mut |key, value| {
             let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };
             place = next_place(prefix, first);

@@ -452,7 +452,9 @@ impl Session {
         self.plan_first(left);
         if self.push_only {
             self.plan_handover(lists);
-        } else if let Some(bucket) = sparse.filter(|_| self.may_copy) {
+        } else if self.may_copy
+            && let Some(bucket) = sparse
+        {
             return self.begin_copy(bucket);
         } else {
             requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.section.clone()));

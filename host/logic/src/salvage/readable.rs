@@ -26,7 +26,8 @@ pub(super) fn read(old: &dyn Read, table: Table, start: &[u8], take: Take<'_>) -
     let mut halvings = 0;
     while let Some(((start, end), depth, fruitless)) = ranges.pop_front() {
         let goes_on = depth < DEPTH_MAX && fruitless < FRUITLESS_MAX && halvings < HALVINGS_MAX;
-        let Some(middle) = middle(&start, end.as_deref()).filter(|_| goes_on) else {
+        let middle = if goes_on { middle(&start, end.as_deref()) } else { None };
+        let Some(middle) = middle else {
             unreadable.push((start, end));
             continue;
         };

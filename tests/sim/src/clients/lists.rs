@@ -78,7 +78,7 @@ pub(crate) fn answers(
         } else {
             // A range read returns no causal context for an absent key. The client must therefore read such a key with
             // a get before writing it.
-            let context = shown.filter(|_| causal).and_then(|found| found.context.clone());
+            let context = if causal { shown.and_then(|found| found.context.clone()) } else { None };
             Answer::Found { versions, context, latest: Hlc::ZERO }
         };
         Some((*at, Ok(answer)))

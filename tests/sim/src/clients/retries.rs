@@ -108,7 +108,10 @@ impl Clients {
 
     /// Randomly decides to retry a write after its reply. A batch is sent again only if it has failed as a whole.
     pub(super) fn may_retry(&mut self, pending: &PendingRequest, reply: &Reply, plan: &Plan) {
-        let Some(client) = pending.client.filter(|_| !pending.request.operation.reads()) else { return };
+        let Some(client) = pending.client else { return };
+        if pending.request.operation.reads() {
+            return;
+        }
         let is_lost = plan.full_read_quorum().is_some() && !matches!(reply, Ok(Answer::Batch { .. }));
         if (reply.is_err() || is_lost && self.retries.chance(50)) && self.retries.chance(60) {
             self.to_retry[client] = Some(pending.clone());

@@ -329,7 +329,9 @@ impl MetaCache for Disk {
         if state.caches_records {
             state.cache().offer(fingerprint(key), &record, (want == Want::Record).then_some(&encoded));
         }
-        if let Some(records) = state.stale_records.as_mut().filter(|_| !record.is_empty()) {
+        if !record.is_empty()
+            && let Some(records) = &mut state.stale_records
+        {
             records.insert(Bytes::copy_from_slice(key), encoded);
         }
         Ok(record)

@@ -42,7 +42,7 @@ impl SimState {
                 Action::Write(_) if do_clocks_decide && event.home != home => false,
                 Action::Write(_) => self.binds(event.home, home),
             };
-            Event { ended: event.ended.filter(|_| counts), ..event.clone() }
+            Event { ended: if counts { event.ended } else { None }, ..event.clone() }
         };
         homes.into_iter().map(|home| events.iter().map(|event| as_seen_in(home, event)).collect()).collect()
     }

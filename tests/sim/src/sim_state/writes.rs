@@ -25,7 +25,8 @@ impl SimState {
         for RegisterEvent { key, call, seen, expires_ms, is_void, .. } in &self.history.registers {
             let may_show = |value: &Option<u64>| seen.is_none() || shows_failed_deletes && value.is_none();
             let Some(value) = call.writes.filter(|value| !is_void && may_show(value)) else { continue };
-            let (action, ended) = (Action::Write(value), call.ended.filter(|_| seen.is_none()));
+            let action = Action::Write(value);
+            let ended = if seen.is_none() { call.ended } else { None };
             let observed = Observed::new();
             add(Event { key: *key, action, began: call.began, ended, observed, home: ALL_REGIONS }, *expires_ms);
         }

@@ -188,14 +188,12 @@ impl Generator<'_> {
     /// Returns a put of a new value. If `informed`, the put supersedes the values that the client has seen.
     fn put(&mut self, at: usize, informed: bool) -> Generated {
         let operation = Operation::Put { key: self.keys[at].clone(), value: self.value() };
-        self.known.get(&at).filter(|_| informed).map_or_else(
-            || operation.clone().into(),
-            |known| Generated {
-                operation: operation.clone(),
-                context: known.context.clone(),
-                observed: vec![known.observed.clone()],
-            },
-        )
+        match self.known.get(&at) {
+            Some(known) if informed => {
+                Generated { operation, context: known.context.clone(), observed: vec![known.observed.clone()] }
+            }
+            _ => operation.into(),
+        }
     }
 
     /// Generates a simulated client's request to delete the key with index `at`. The delete covers the values that the

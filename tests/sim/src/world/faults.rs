@@ -237,7 +237,10 @@ impl World {
     /// Returns a request that declares the member `gone` dead, which loses its data. Returns `None` if the run already
     /// has a dead member or corrupts disks, because a second loss could destroy a write's last copy.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
-        let node = gone.filter(|_| !self.sim.node_lost && !self.sim.plan.corrupts_disks())?;
+        let node = gone?;
+        if self.sim.node_lost || self.sim.plan.corrupts_disks() {
+            return None;
+        }
         let request = match by {
             Some(by) => ChangeRequest::Replace { gone: node, by, dead: true },
             None => ChangeRequest::Leave { node, dead: true },

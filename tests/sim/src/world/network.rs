@@ -135,7 +135,10 @@ impl World {
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, frame: Frame) {
         let now_us = self.sim.now_us;
         let machine = self.sim.machine(from);
-        let Some(node) = machine.node.as_ref().filter(|_| !machine.dying) else { return };
+        let Some(node) = &machine.node else { return };
+        if machine.dying {
+            return;
+        }
         let now = machine.now(now_us);
         let is_bulk = matches!(frame, Frame::Message(_))
             && self.sim.phase == Phase::Safety

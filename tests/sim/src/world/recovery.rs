@@ -31,7 +31,10 @@ impl World {
         let machines = || survivors.iter().map(|id| self.sim.machine(*id));
         let latest = machines().max_by_key(|machine| machine.applied).map(|machine| Arc::clone(&machine.state));
         let is_due = self.sim.log.recovery.is_none() && self.clients.sent > self.sim.plan.operations / 4;
-        let Some(base) = latest.filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
+        let Some(base) = latest else { return };
         let clock = Hlc::from_ms(self.sim.plan.start_ms + self.sim.now_us / MS + self.sim.plan.skew_ms);
         let entry = Entry::Recover { recovery: Recovery { log: 2, survivors, clock } };
         let mut state = State::clone(&base);

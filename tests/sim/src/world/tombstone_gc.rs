@@ -164,7 +164,10 @@ impl World {
         let before: Vec<(usize, Record)> = keys.map(|key| (key, record(&self.sim, key))).collect();
         let outcome = purge::work(self.machine(id).ports(), work);
         for (key, before) in before {
-            let Some(timestamp) = before.latest().filter(|_| record(&self.sim, key).is_empty()) else { continue };
+            let Some(timestamp) = before.latest() else { continue };
+            if !record(&self.sim, key).is_empty() {
+                continue;
+            }
             self.note(|| format!("{id} purges key {key}: {before:?}"));
             let known = self.sim.purged.entry(key).or_default();
             *known = timestamp.max(*known);

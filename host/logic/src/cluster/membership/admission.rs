@@ -97,7 +97,9 @@ impl State {
         }
         let drained = self.drained(node).epoch;
         let sharing = self.sharing(node, &member.addresses);
-        if let Some((other, address)) = sharing.first().filter(|_| self.level < ADDRESSES_MOVE_LEVEL) {
+        if self.level < ADDRESSES_MOVE_LEVEL
+            && let Some((other, address)) = sharing.first()
+        {
             return Err(Refusal::address_taken(node, address, *other));
         }
         let moved: Vec<NodeId> = sharing.into_iter().map(|(other, _)| other).collect();

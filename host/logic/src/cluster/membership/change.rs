@@ -219,9 +219,9 @@ impl State {
     /// Computes the ring for the current member list. Slow for large clusters.
     pub(in crate::cluster) fn solve(&self) -> Result<Ring, Refusal> {
         let base = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
-        let solved = match base.filter(|_| self.regions.exist()) {
-            Some(base) => self.solve_by_region(base),
-            None => {
+        let solved = match base {
+            Some(base) if self.regions.exist() => self.solve_by_region(base),
+            _ => {
                 Ring::solve_near(self.partition_bits, self.next_width(), &self.candidates(), base, self.all_leftovers())
             }
         };
@@ -449,7 +449,10 @@ impl State {
                 && all().all(|tables| dead(tables.old) <= dead(tables.next))
         };
         let reverted: Vec<_> = self.partitions().filter(|p| change.is_cut(*p)).filter(was_better).collect();
-        let Some(change) = self.change.as_mut().filter(|_| !reverted.is_empty()) else { return false };
+        if reverted.is_empty() {
+            return false;
+        }
+        let Some(change) = self.change.as_mut() else { return false };
         change.waits.extend(reverted.into_iter().map(|partition| (partition, Vec::new())));
         true
     }

@@ -120,7 +120,7 @@ impl State {
         }
         let at_once = self.applies_at_once(id, wanted);
         let is_taken_back = self.change.as_ref().is_some_and(Change::is_taken_back);
-        let next = self.copies(id).map(|(_, next)| next).filter(|_| !is_taken_back);
+        let next = if is_taken_back { None } else { self.copies(id).map(|(_, next)| next) };
         match self.keyspaces.get_mut(&id) {
             Some(keyspace) if at_once => keyspace.set_copies(wanted),
             Some(_) if next != Some(wanted) => drop(self.wanted.insert(id, wanted)),
@@ -197,9 +197,10 @@ impl State {
     /// The queued changes of N, R and W that can begin now, because the ring has enough owners per partition. Empty
     /// while another change is running or a new ring is due.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
-        let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.is_ring_due()) else {
+        let Some(ring) = &self.ring else { return BTreeMap::new() };
+        if self.change.is_some() || self.is_ring_due() {
             return BTreeMap::new();
-        };
+        }
         self.wanted.iter().filter(|(_, wanted)| wanted.n <= ring.width()).map(|(id, wanted)| (*id, *wanted)).collect()
     }
 

@@ -300,7 +300,9 @@ impl State {
 
     /// Takes the next step of a region's removal, and forgets regions without members. Runs after every log entry.
     pub(in crate::cluster) fn advance_regions(&mut self) {
-        if let Some(id) = self.regions.leaving().map(|region| region.id).filter(|_| self.change.is_none()) {
+        if self.change.is_none()
+            && let Some(id) = self.regions.leaving().map(|region| region.id)
+        {
             // The last keyspace has left the region, so the ring can lose its places.
             if !self.has_pending_requests() && self.ring_width() != self.next_width() {
                 self.requested_changes += 1;

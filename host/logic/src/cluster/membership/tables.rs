@@ -145,8 +145,9 @@ impl State {
 
     fn owners_at_home(&self, partition: PartitionId, replication: Replication, home: RegionId) -> Owners<'_> {
         let tables @ Tables { old, next, now, then } = self.tables(partition, replication, home);
-        let Some(change) = self.change.as_ref().filter(|_| !tables.are_equal()) else {
-            return Owners { read: old, old, next: None, r: now.r, w: [now.w; 2] };
+        let change = match &self.change {
+            Some(change) if !tables.are_equal() => change,
+            _ => return Owners { read: old, old, next: None, r: now.r, w: [now.w; 2] },
         };
         let (read, r) = if change.is_cut(partition) { (next, then.r) } else { (old, now.r) };
         Owners { read, old, next: Some(next), r, w: [now.w, then.w] }

@@ -95,9 +95,12 @@ impl State {
     /// The region without which `voters` have no majority, if the cluster has several regions.
     #[must_use]
     pub fn region_with_majority(&self, voters: &BTreeSet<NodeId>) -> Option<RegionId> {
+        if self.regions.list.len() <= 1 {
+            return None;
+        }
         let counts = self.count_by_region(voters.iter().copied()).into_iter();
         let mut needed = counts.filter(|(region, count)| *region != RegionId::NONE && 2 * count >= voters.len());
-        needed.next().map(|(region, _)| region).filter(|_| self.regions.list.len() > 1)
+        needed.next().map(|(region, _)| region)
     }
 
     fn count_by_region(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<RegionId, usize> {

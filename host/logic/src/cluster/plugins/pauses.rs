@@ -54,7 +54,7 @@ impl State {
         reason: &str,
     ) -> Result<Applied, Refusal> {
         let paused = self.ends_by_itself(hash);
-        let pause = self.plugins.get_mut(&hash).filter(|_| paused).and_then(|plugin| plugin.quarantine.take());
+        let pause = if paused { self.plugins.get_mut(&hash).and_then(|plugin| plugin.quarantine.take()) } else { None };
         let applied = self.quarantine_plugin(hash, node, reason);
         if let (Err(_), Some(plugin), Some(pause)) = (&applied, self.plugins.get_mut(&hash), pause) {
             plugin.quarantine = Some(pause);

@@ -17,7 +17,8 @@ impl Found {
     /// What the filter gets of this key: one row for each sibling, and none for a deleted key.
     pub fn rows(&self) -> impl Iterator<Item = InspectedRow> {
         let Listed { key, versions, .. } = &self.listed;
-        let siblings = versions.iter().filter(|_| self.view.is_none()).filter_map(|version| version.value.clone());
+        let versions = if self.view.is_some() { &[] } else { &versions[..] };
+        let siblings = versions.iter().filter_map(|version| version.value.clone());
         self.view.clone().into_iter().chain(siblings).map(|value| InspectedRow::of(key, value))
     }
 }

@@ -110,10 +110,10 @@ impl ListOp {
         wall_ms: u64,
     ) -> Result<Option<Found>, OpError> {
         let is_known = |epoch| record.versions().iter().all(|version| version.epoch <= epoch);
-        let key = Key::from_engine_key(engine_key);
-        let Some(key) = key.filter(|_| !matches!(self.watched, Some(Watched::After(epoch)) if is_known(epoch))) else {
+        let Some(key) = Key::from_engine_key(engine_key) else { return Ok(None) };
+        if matches!(self.watched, Some(Watched::After(epoch)) if is_known(epoch)) {
             return Ok(None);
-        };
+        }
         let is_stored = self.listing.show.is_stored();
         let mut versions = match is_stored {
             true => record.versions().to_vec(),

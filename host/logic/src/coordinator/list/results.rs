@@ -80,8 +80,9 @@ impl ListOp {
         // tombstones gets its round, because the next page would begin without them again.
         let counts_reads = self.filter.is_some() && !self.needs_tombstones;
         let bytes = if counts_reads { self.bytes.max(self.read_bytes as usize) } else { self.bytes };
-        let Some(boundary) = rest.clone().filter(|_| !full && self.rounds < ROUNDS_MAX && bytes < self.bytes_max)
-        else {
+        let goes_on = !full && self.rounds < ROUNDS_MAX && bytes < self.bytes_max;
+        let boundary = if goes_on { rest.clone() } else { None };
+        let Some(boundary) = boundary else {
             let found = core::mem::take(&mut self.found);
             return Some(Answer::Listed { found, count: self.count, rest, read_bytes: self.read_bytes });
         };

@@ -83,8 +83,8 @@ impl WriteOp {
 
     /// The `(fallback node, owner)` pairs of the hints that were sent and have not been answered.
     pub fn unanswered_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
-        let open = |s: &Fallback| s.slot.filter(|_| s.answer.is_none()).map(|slot| (s.node, self.owners[slot]));
-        self.fallbacks.iter().filter_map(open)
+        let unanswered = self.fallbacks.iter().filter(|fallback| fallback.answer.is_none());
+        unanswered.filter_map(|fallback| Some((fallback.node, self.owners[fallback.slot?])))
     }
 
     /// Handles a non-owner's answer to the write. The answer counts towards W only if the node was sent a hint.

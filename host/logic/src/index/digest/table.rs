@@ -219,7 +219,10 @@ impl DigestTable {
 
     /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     pub fn finish(&mut self, committed: bool) {
-        let Some(staged) = self.staged.take().filter(|_| committed) else { return };
+        let Some(staged) = self.staged.take() else { return };
+        if !committed {
+            return;
+        }
         for id in staged.flushed {
             let dirty = self.pages.get_mut(&id).and_then(|page| page.dirty.take());
             if let Some(commit) = dirty {

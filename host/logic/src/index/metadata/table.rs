@@ -167,7 +167,9 @@ impl MetaTable {
             self.put(key, RecordMeta::of(record));
         }
         // The digests differ if the reader has seen a write whose commit is not complete.
-        if let Some(encoded) = encoded.filter(|_| self.digest(key) == Some(record.digest())) {
+        if let Some(encoded) = encoded
+            && self.digest(key) == Some(record.digest())
+        {
             self.records.put(key, encoded, self.space_for_records());
         }
     }
@@ -320,7 +322,7 @@ mod tests {
         });
         (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(
             |(rows, superseded, digest)| {
-                let superseded = rows.iter().filter(|_| superseded).map(|row| row.dot).collect();
+                let superseded = if superseded { rows.iter().map(|row| row.dot).collect() } else { Default::default() };
                 RecordMeta { rows: rows.into(), superseded, digest, expires_s: digest as u32 }
             },
         )

@@ -58,7 +58,9 @@ fn causal(seen: &[Vec<prop::sample::Index>]) -> Vec<Record> {
     let mut records = Vec::new();
     for (i, seen) in seen.iter().enumerate() {
         let mut superseded = Context::default();
-        seen.iter().filter(|_| i > 0).for_each(|at| _ = superseded.unite(&contexts[at.index(i)]));
+        if i > 0 {
+            seen.iter().for_each(|at| _ = superseded.unite(&contexts[at.index(i)]));
+        }
         let record = Record::of(version(i as u64)).with_superseded(&superseded);
         contexts.push(record.context());
         records.push(record);

@@ -115,7 +115,9 @@ impl Forgotten {
         let ranges = &mut self.ahead;
         ranges.insert(ranges.partition_point(|ids| *ids.end() < id_ms), id_ms..=id_ms);
         let closest = (1..ranges.len()).min_by_key(|at| ranges[*at].start() - ranges[at - 1].end());
-        if let Some(at) = closest.filter(|_| ranges.len() > RANGES_MAX) {
+        if ranges.len() > RANGES_MAX
+            && let Some(at) = closest
+        {
             ranges[at - 1] = *ranges[at - 1].start()..=*ranges[at].end();
             ranges.remove(at);
         }

@@ -214,7 +214,8 @@ impl Node {
             return Ok(());
         }
         // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
-        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.origin.restores()))?;
+        let lifetime = if request.origin.restores() { None } else { request.ttl_ms.max(request.expires_ms) };
+        self.check_lifetime(key, lifetime)?;
         let lacks_context = value.is_none() && context.is_none() && keyspace.kind().has(Feature::Context);
         if lacks_context { Err(OpError::ContextNeeded) } else { Ok(()) }
     }

@@ -96,7 +96,9 @@ impl Node {
             _ if *to != from => {}
             reply if self.forwards_linearizable(tag) => self.linearizable_forwarded(step, tag, reply),
             Err(error) if error.effect() == WriteEffect::NothingHere => {
-                if let Some(id) = request.request_id.filter(|_| !self.ops.unknown_outcomes.contains_key(waiter)) {
+                if let Some(id) = request.request_id
+                    && !self.ops.unknown_outcomes.contains_key(waiter)
+                {
                     self.attempts.refused(id);
                 }
                 let lacks_admission =

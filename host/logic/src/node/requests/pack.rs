@@ -108,7 +108,9 @@ impl Node {
             let needed = overlapping.saturating_sub(region.contains(&self.view.me).into()).min(done.len() + open.len());
             progress.done += done.len().min(needed);
             progress.needed += needed;
-            progress.open.extend(open.into_iter().filter(|_| done.len() < needed));
+            if done.len() < needed {
+                progress.open.extend(open);
+            }
         }
         Ok(progress)
     }

@@ -234,8 +234,9 @@ impl Node {
         let living = lineage::living_states(versions, self.view.time_passed(step.now).unix_ms());
         let states = States::of(&living);
         let read = Rivals { versions: living, context: None, latest };
-        let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
-            return self.finish_view(step, tag, read, None);
+        let policy = match self.plugin_policy(tag) {
+            Some(policy) if !states.is_empty() => policy,
+            _ => return self.finish_view(step, tag, read, None),
         };
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);

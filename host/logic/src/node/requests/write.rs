@@ -130,7 +130,10 @@ impl Node {
 
     /// The validator that must accept the value of a data type after `request`.
     pub(super) fn validator_of_value(&self, request: &Request, key: &Key) -> Result<Option<ResolverHash>, OpError> {
-        let validator = self.view.state.validators.get(&key.keyspace).filter(|_| !request.origin.restores());
+        if request.origin.restores() {
+            return Ok(None);
+        }
+        let validator = self.view.state.validators.get(&key.keyspace);
         let usable = |validator: &ResolverHash| self.view.state.check_inspector(*validator).map(|()| *validator);
         validator.map(usable).transpose().map_err(|error| OpError::Inspector { error })
     }
@@ -189,14 +192,15 @@ impl Node {
         op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
         op.claim = dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim);
         op.began = began;
-        if let Some(stored) =
-            known.filter(|_| !policy.kind.has_data_type()).and_then(|(_, record)| record.versions().first())
+        if !policy.kind.has_data_type()
+            && let Some(stored) = known.and_then(|(_, record)| record.versions().first())
         {
             self.continue_stored(step.now, &mut op, stored)?;
         }
         // The request id is marked only after all checks have passed. A backdated or restored version needs none: each
         // attempt writes the same.
-        let request_id = request.request_id.filter(|_| request.backdated_after.is_none() && restored_dot.is_none());
+        let request_id =
+            if request.backdated_after.is_none() && restored_dot.is_none() { request.request_id } else { None };
         match request_id.map_or(Seen::New, |id| self.attempts.begin(id, write_hash, dedup.is_some())) {
             Seen::Again(earlier) if known.is_none() => self.continue_attempt(step.now, &mut op, earlier),
             Seen::New | Seen::Again(_) => {}

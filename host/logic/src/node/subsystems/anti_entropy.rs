@@ -254,8 +254,10 @@ impl FullComparisons for AntiEntropy {
             SyncPurpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             SyncPurpose::Gc(closed) => (shared, comparable, closed),
         };
-        let may = copies_min.zip(purged).filter(|_| !self.is_running(pair) && self.slots(cx.view).admits_full(pair.1));
-        let Some((copies_min, purged)) = may else { return false };
+        let Some((copies_min, purged)) = copies_min.zip(purged) else { return false };
+        if self.is_running(pair) || !self.slots(cx.view).admits_full(pair.1) {
+            return false;
+        }
         let epoch = cx.view.state.epoch;
         let age = Age::Any;
         let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };

@@ -366,14 +366,16 @@ impl Subsystem for Moves {
         if !view.state.members.contains_key(&view.me) {
             return None;
         }
-        let survey = if let Survey::Due(at) = self.survey { Some(at) } else { None };
-        let survey = survey.filter(|_| view.state.ring.is_some());
+        let survey = match self.survey {
+            Survey::Due(at) if view.state.ring.is_some() => Some(at),
+            _ => None,
+        };
         let ask = (self.epoch_to_flush().is_some() || self.entries_due(view, has_hints).next().is_some())
             .then_some(self.propose_at);
         let waits = |progress: &MoveProgress| (progress.phase == Phase::Waiting).then_some(progress.at);
         let incoming = self.incoming.values().filter_map(|one| waits(&one.progress));
         let outgoing = self.outgoing.values().filter_map(|one| waits(&one.progress));
-        let next = incoming.chain(outgoing).min().filter(|_| can_compare);
+        let next = if can_compare { incoming.chain(outgoing).min() } else { None };
         survey.into_iter().chain(ask).chain(next).chain(self.kept.wake()).chain(self.sweep.wake()).min()
     }
 

@@ -310,7 +310,7 @@ impl Proposer {
     fn send_round(&self, view: &NodeView, neighbors: &mut ProposerNeighbors<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(round) = self.running.get(&tag) else { return };
         // The first owner that accepts an offer proves that its prepare has succeeded.
-        let offer = round.offer.filter(|_| round.votes.acks() == 0);
+        let offer = if round.votes.acks() == 0 { round.offer } else { None };
         let ask = match &round.stage {
             RoundStage::OwnPrepare { .. } | RoundStage::Prepare => PaxosAsk::Prepare { ballot: round.ballot },
             RoundStage::Accept { decision, next, .. } => {
@@ -424,8 +424,8 @@ impl Proposer {
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
         let tag = self.enter_step(cx, round, RoundStage::Decide { promise, is_fresh });
-        match plugin.filter(|_| needs_plugin) {
-            Some(plugin) => {
+        match plugin {
+            Some(plugin) if needs_plugin => {
                 let job = cx.new_job(JobFor::Own(tag));
                 cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob {
                     job,
@@ -436,7 +436,7 @@ impl Proposer {
                     until,
                 }))));
             }
-            None => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
+            _ => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
         }
     }
 

@@ -299,8 +299,8 @@ impl TombstoneGc {
     /// A read sees every delete that was sealed before it, and a moving partition is not sealed. A move advances the
     /// epoch by two, so a read that has ended during the move has also begun during it.
     pub(crate) fn may_have_purged_since_read(&self, view: &NodeView, partition: PartitionId, touch: &Version) -> bool {
-        let change = view.state.change.as_ref().filter(|_| view.state.is_moving(partition));
-        let was_read_during_move = change.is_some_and(|change| touch.read_in() >= Some(change.began));
+        let was_read_during_move = view.state.is_moving(partition)
+            && view.state.change.as_ref().is_some_and(|change| touch.read_in() >= Some(change.began));
         !was_read_during_move && touch.written <= self.timestamp_lower_bound(view, partition)
     }
 

@@ -174,7 +174,8 @@ impl WorkingCopy {
             return WriteOutcome::NotApplied(error);
         }
         let view = |question| ports.types.view(self.policy.resolver, state.as_slice(), question);
-        let answer = match apply.question.as_ref().filter(|_| state.is_some()).map(view).transpose() {
+        let question = if state.is_some() { apply.question.as_ref() } else { None };
+        let answer = match question.map(view).transpose() {
             Ok(answer) => answer,
             Err(error) => return WriteOutcome::NotApplied(error),
         };
@@ -245,7 +246,7 @@ impl WorkingCopy {
             }
             ApplyAction::Fill(state) if states.is_empty() => {
                 // An expired value with a later birth would count as a part of this one.
-                let closed_at = apply.closed_at.filter(|_| lineage.expired_by == Hlc::ZERO);
+                let closed_at = if lineage.expired_by == Hlc::ZERO { apply.closed_at } else { None };
                 let born = closed_at.map_or(lineage.born, |closed_at| closed_at.max(lineage.cutoff));
                 Ok(NewContent::state(validated(state)?, Lineage { born, ..lineage }, job.write.version.expires_ms))
             }

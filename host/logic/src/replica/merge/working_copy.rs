@@ -156,7 +156,9 @@ impl WorkingCopy {
     /// Adds a write's version to the record. Also adds its receipt, if it has one.
     pub(super) fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         let outcome = self.admit(i, job, dots);
-        if let Some(id) = job.write.receipt.filter(|_| outcome.is_stored()) {
+        if outcome.is_stored()
+            && let Some(id) = job.write.receipt
+        {
             let Version { mut dot, written, epoch, .. } = job.write.version;
             if let WriteOutcome::DotAllocated(allocated) = outcome {
                 dot.counter = allocated.counter;
@@ -196,9 +198,9 @@ impl WorkingCopy {
         // states.
         let erases = !self.policy.kind.is_causal()
             && (self.policy.kind == KeyspaceKind::ErasingResolver || job.write.version.lineage != Lineage::NONE);
-        if let Some(latest) = self
-            .later_than(&job.write.version, erases)
-            .filter(|_| job.write.origin.is_tentative() && !self.policy.kind.has_data_type())
+        if job.write.origin.is_tentative()
+            && !self.policy.kind.has_data_type()
+            && let Some(latest) = self.later_than(&job.write.version, erases)
         {
             return WriteOutcome::StaleTimestamp { latest };
         }

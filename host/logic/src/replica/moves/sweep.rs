@@ -50,7 +50,8 @@ fn remove_from(
     let mut bytes = 0;
     let mut seeks = 0;
     let mut rest = Some(start);
-    while let Some(from) = rest.take_if(|_| seeks < SEEKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX) {
+    while seeks < SEEKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX {
+        let Some(from) = rest.take() else { break };
         seeks += 1;
         ports.store.scan(Table::Records, &from, Some(&end), &mut |key, value| {
             let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };

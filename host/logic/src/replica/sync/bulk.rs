@@ -57,7 +57,7 @@ impl Bulk {
     pub(super) fn advance(&mut self, way: TransferDirection, more: bool, next: Bytes) {
         let queue = if way == TransferDirection::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
-        let at = Place::of_engine_key(&next).filter(|_| more && next > self.after);
+        let at = if more && next > self.after { Place::of_engine_key(&next) } else { None };
         let done = at.map_or(page, |at| queue.iter().take(page).take_while(|bucket| **bucket < at.bucket).count());
         queue.drain(..done);
         self.after = if done < page { next } else { Bytes::new() };

@@ -56,7 +56,10 @@ fn find_differences(
         }
         let listed: BTreeSet<u64> = list.prints.iter().copied().collect();
         let mut theirs = if gives { BTreeSet::new() } else { listed.clone() };
-        let after = after.filter(|_| i == 0).map_or(&[][..], |after| after);
+        let after: &[u8] = match after {
+            Some(after) if i == 0 => after,
+            _ => &[],
+        };
         scan.section(&list.section, after, |seen| {
             read_bytes += seen.bytes;
             if list.slices.binary_search(&seen.slice(list.bits)).is_err() {

@@ -52,9 +52,11 @@ impl Invariant for ReusedNames {
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let awaited = sim.present().find(|machine| sim.log.state.unreported_drop(machine.id).is_some());
-        match awaited.filter(|_| sim.phase == Phase::Liveness) {
-            Some(machine) => Err(format!("the name of a dropped keyspace still waits for {}", machine.id)),
-            None => Ok(()),
+        match awaited {
+            Some(machine) if sim.phase == Phase::Liveness => {
+                Err(format!("the name of a dropped keyspace still waits for {}", machine.id))
+            }
+            _ => Ok(()),
         }
     }
 }

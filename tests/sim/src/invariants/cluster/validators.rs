@@ -200,7 +200,10 @@ impl Invariant for Validators {
     }
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
-        effects.iter().filter(|_| sim.plan.faults.has(Fault::Validator)).try_for_each(|effect| match effect {
+        if !sim.plan.faults.has(Fault::Validator) {
+            return Ok(());
+        }
+        effects.iter().try_for_each(|effect| match effect {
             Effect::Reply { ticket, reply } => self.check_reply(sim, node, Sender::Client(*ticket), reply),
             Effect::Send { to, message: Message::Forwarded { tag, reply } } => {
                 self.check_reply(sim, node, Sender::Peer(*to, *tag), reply)

@@ -29,7 +29,10 @@ impl Invariant for Filters {
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // The values of a linearizable keyspace are in another history. Its scans are compared after recovery.
-        let Some(divisor) = sim.plan.filter.filter(|_| sim.plan.paxos.is_none()) else { return Ok(()) };
+        if sim.plan.paxos.is_some() {
+            return Ok(());
+        }
+        let Some(divisor) = sim.plan.filter else { return Ok(()) };
         sim.count_checks(sim.history.filtered_reads.len());
         match sim.histories(&filtered_history(sim, divisor)).iter().find_map(|events| wrong_read(sim, events)) {
             Some((read, why)) => Err(format!("of {:?}: {why} in the filtered {read:?}", sim.keys[read.key])),

@@ -33,7 +33,7 @@ impl Invariant for Joins {
             return Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key]));
         }
         let survives = |event: &Event| Event {
-            ended: event.ended.filter(|_| sim.binds(event.home, ALL_REGIONS)),
+            ended: if event.ended.is_some() && sim.binds(event.home, ALL_REGIONS) { event.ended } else { None },
             ..event.clone()
         };
         let everywhere: Vec<Event> = sim.history.events.iter().map(survives).collect();

@@ -128,7 +128,7 @@ fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
         });
     }
     for RegisterEvent { call, seen, replaces, .. } in events.iter().filter(|event| event.call.writes.is_some()) {
-        let before = call.writes.flatten().and_then(|number| follows.get(&number)).filter(|_| !replaces);
+        let before = if *replaces { None } else { call.writes.flatten().and_then(|number| follows.get(&number)) };
         let expect = |before: &Value| Expect::Is(if call.expect.holds(*before) { *before } else { Some(0) });
         match seen {
             None => calls.push(Call { expect: before.map_or(call.expect, expect), ..*call }),
@@ -155,7 +155,9 @@ fn check_revisions(events: &[&RegisterEvent]) -> Verdict {
         let is_above = |earlier: &&&RegisterEvent| {
             earlier.call.ended.is_some_and(|ended| ended < event.call.began) && shown(earlier).1 >= event.revision
         };
-        if let Some(earlier) = events.iter().find(is_above).filter(|_| event.revision.is_some()) {
+        if event.revision.is_some()
+            && let Some(earlier) = events.iter().find(is_above)
+        {
             return Err(format!("{event:?} has no higher revision than {earlier:?}"));
         }
     }

@@ -165,7 +165,8 @@ impl Invariant for Order {
     }
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
-        for effect in effects.iter().filter(|_| applies(sim)) {
+        let effects = if applies(sim) { effects } else { &[] };
+        for effect in effects {
             match effect {
                 Effect::Send {
                     message:

@@ -21,7 +21,10 @@ impl Invariant for Visibility {
 
     /// Only a causal keyspace has siblings, whatever the resolver is, and also while it fails.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        for (_, key, reply) in replied.parts.iter().filter(|_| !sim.plan.workload.is_causal()) {
+        if sim.plan.workload.is_causal() {
+            return Ok(());
+        }
+        for (_, key, reply) in &replied.parts {
             if let Ok(Answer::Found { versions, .. }) = reply
                 && versions.len() > 1
             {

@@ -25,7 +25,10 @@ impl Invariant for Watched {
     }
 
     fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {
-        let Some(source) = polled.cursor.source.filter(|_| sim.plan.last_write_wins()) else { return Ok(()) };
+        if !sim.plan.last_write_wins() {
+            return Ok(());
+        }
+        let Some(source) = polled.cursor.source else { return Ok(()) };
         for change in &polled.changes {
             let Some(written) = change.versions.iter().map(|version| version.written).max() else { continue };
             let before = self.0.insert((watcher, source.node, source.incarnation, change.key.clone()), written);

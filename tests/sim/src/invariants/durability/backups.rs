@@ -170,7 +170,7 @@ pub(crate) fn decode_page(pack: &Pack, packed: &Packed) -> Result<Vec<(Key, Reco
         return Err(format!("a page that is out of order: {packed:?}"));
     }
     let decode = |(stored, record): &(Bytes, Bytes)| {
-        let key = Key::from_engine_key(stored).filter(|_| span.contains(stored) && stored < end);
+        let key = if span.contains(stored) && stored < end { Key::from_engine_key(stored) } else { None };
         key.zip(Record::decode(record).ok()).ok_or_else(|| format!("the invalid record {stored:?}"))
     };
     packed.records.iter().map(decode).collect()
@@ -267,7 +267,7 @@ impl RestoredKey<'_> {
         }
         if plan.workload.is_joined() && !self.record.is_absent(0) {
             // The resolver merges the restored versions with those that the key has.
-            let merged = restorable.filter(|_| !self.earlier.is_deleted);
+            let merged = if self.earlier.is_deleted { None } else { restorable };
             let merged = merged.map(|values| values.into_iter().chain(self.earlier.shown.iter().flatten().copied()));
             return set(&self.shown) == merged.map(Iterator::collect);
         }

@@ -22,9 +22,10 @@ pub(crate) struct ChosenValues {
 
 impl ChosenValues {
     fn check(&self, sim: &SimState, node: NodeId, key: &Key) -> Verdict {
-        let Some((revision, ballot)) = self.seen.get(key).filter(|_| sim.log.state.has_living(node)) else {
+        let Some((revision, ballot)) = self.seen.get(key) else { return Ok(()) };
+        if !sim.log.state.has_living(node) {
             return Ok(());
-        };
+        }
         sim.count_checks(1);
         let record = sim.machine(node).disk.record(&key.engine_key(PARTITION_BITS));
         let forks = |version: &&Version| {

@@ -31,9 +31,9 @@ impl Kept {
     fn is_on(&self, sim: &SimState, owner: NodeId) -> bool {
         let Some(written) = self.record.latest() else { return true };
         let record = sim.machine(owner).disk.record(&sim.keys[self.key].engine_key(PARTITION_BITS));
-        let context = sim.plan.workload.is_causal().then(|| self.record.context());
+        let context = (sim.plan.workload.is_causal() && sim.plan.paxos.is_none()).then(|| self.record.context());
         sim.count_checks(1);
-        covers_write(sim, &record, written, context.as_ref().filter(|_| sim.plan.paxos.is_none()))
+        covers_write(sim, &record, written, context.as_ref())
             || sim.excuses(Excuse::Purged, sim.is_purged(self.key, written))
     }
 

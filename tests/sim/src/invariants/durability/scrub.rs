@@ -18,8 +18,8 @@ impl Invariant for Scrub {
         sim.count_checks(sim.present().count());
         let reports_corruption =
             |machine: &&Machine| machine.node.as_ref().is_some_and(|node| node.scrub_stats().altered > 0);
-        if let Some(machine) =
-            sim.machines.iter().find(reports_corruption).filter(|_| !sim.plan.faults.has(Fault::BitFlip))
+        if !sim.plan.faults.has(Fault::BitFlip)
+            && let Some(machine) = sim.machines.iter().find(reports_corruption)
         {
             return Err(format!("{} reports corrupt records, but no corruption was injected", machine.id));
         }

@@ -133,7 +133,10 @@ impl Invariant for TombstoneGc {
             return Err(waits);
         }
         sim.count_checks(sim.keys.len());
-        for key in sim.keys.iter().filter(|_| !sim.plan.workload.is_joined()) {
+        if sim.plan.workload.is_joined() {
+            return Ok(());
+        }
+        for key in &sim.keys {
             for owner in sim.owners(key) {
                 let record = sim.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));
                 if is_purgeable(sim, key, &record) {

@@ -42,7 +42,10 @@ impl Invariant for Refusals {
     }
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
-        for effect in effects.iter().filter(|_| sim.plan.paxos.is_none()) {
+        if sim.plan.paxos.is_some() {
+            return Ok(());
+        }
+        for effect in effects {
             if let Effect::Send { message: Message::Forward { tag, request, .. }, .. } = effect
                 && matches!(request.operation, Operation::Apply { .. })
             {
@@ -54,7 +57,10 @@ impl Invariant for Refusals {
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(request) = replied.pending.map(|pending| &pending.request) else { return Ok(()) };
-        let Some(id) = request.request_id.filter(|_| !request.retried) else { return Ok(()) };
+        let Some(id) = request.request_id else { return Ok(()) };
+        if request.retried {
+            return Ok(());
+        }
         for (at, _, reply) in &replied.parts {
             let Some(error) = reply.as_ref().err().filter(|error| error.effect() != WriteEffect::Unknown) else {
                 continue;

@@ -28,7 +28,7 @@ pub(crate) struct Steady {
 }
 
 fn only_fault(sim: &SimState) -> Option<IllNode> {
-    sim.ill.filter(|_| sim.plan.is_only_ill)
+    if sim.plan.is_only_ill { sim.ill } else { None }
 }
 
 impl Invariant for Steady {

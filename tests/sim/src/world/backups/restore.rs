@@ -114,7 +114,7 @@ impl World {
             self.report.count_backup("keys above the limits", crowded.map(|item| crowd(&mut item.record)).iter().len());
         }
         // Only the cluster that made a backup is sure to have higher revisions without a closed keyspace.
-        let revision = backups::revision_before(&self.sim, &backup).filter(|_| !is_undo);
+        let revision = if is_undo { None } else { backups::revision_before(&self.sim, &backup) };
         let target = TargetCluster::new(plan, rng, self);
         let mut restore =
             Restore { target, items, mode, is_undo, revision, start_ms, lead_ms, awaits_removed_member: false };

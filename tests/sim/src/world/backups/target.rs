@@ -154,14 +154,20 @@ impl TargetCluster {
                 _ => self.pause(|| format!("{request:?} gets {reply:?}"))?,
             }
             // A dead owner can never say whether it has applied an operation, so only a new request id gets through.
-            request.request_id.take_if(|_| matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))));
+            if matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))) {
+                request.request_id = None;
+            }
             // While timestamps are ahead of the clocks, no trail can prove that a retry is not among the purged writes.
             let is_forgotten = matches!(reply, Some(Err(OpError::Forgotten)));
-            request.request_id.take_if(|_| is_forgotten && node.is_some_and(|node| self.has_timestamps_ahead(node)));
+            if is_forgotten && node.is_some_and(|node| self.has_timestamps_ahead(node)) {
+                request.request_id = None;
+            }
             request.retried = request.request_id.is_some();
             // Only an owner reports that a retry waits for a dead node. A node that forwards it just times out.
             let is_causal_write = self.workload.is_causal() && !request.operation.reads();
-            node.take_if(|_| is_causal_write || matches!(request.operation, Operation::Apply { .. }));
+            if is_causal_write || matches!(request.operation, Operation::Apply { .. }) {
+                node = None;
+            }
             // A node that was declared dead may run on, and refuses all requests.
             node = node.filter(|node| self.world.sim.log.state.has_living(*node));
         }

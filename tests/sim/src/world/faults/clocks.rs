@@ -53,7 +53,7 @@ impl World {
     pub(crate) fn may_jump_in_round(&mut self, id: NodeId, message: &Message) {
         let is_prepare = matches!(message, Message::Paxos { ask: PaxosAsk::Prepare { .. }, .. });
         let is_due = is_prepare && id == NodeId(1) && self.sim.phase == Phase::Safety;
-        if let Some(lasts) = self.next_round_jump_us.take_if(|_| is_due) {
+        if is_due && let Some(lasts) = self.next_round_jump_us.take() {
             self.note(|| format!("FAULT the clock of {id} jumps"));
             self.machine(id).ahead_ms = HOUR_MS;
             self.schedule(lasts, Event::FaultEnd(FaultEnd::ClockAhead(id)));

@@ -73,7 +73,10 @@ impl World {
             self.retire(id);
             return false;
         }
-        let boot_id = self.machine(id).damage.boot_id.filter(|_| !self.node_rng.chance(RESTART_PERCENT));
+        let mut boot_id = self.machine(id).damage.boot_id;
+        if boot_id.is_some() && self.node_rng.chance(RESTART_PERCENT) {
+            boot_id = None;
+        }
         // The late request of an earlier process may have fenced this one.
         let boot_id =
             boot_id.filter(|boot_id| !state.superseded.get(&id).is_some_and(|fenced| fenced.contains(boot_id)));
@@ -95,7 +98,9 @@ impl World {
         (machine.state, machine.applied) = (Arc::clone(&state), applied);
         let is_finished = salvage.finish(&machine.disk, &state, id).is_ok();
         machine.disk.open();
-        machine.damage.salvage.take_if(|_| is_finished);
+        if is_finished {
+            machine.damage.salvage = None;
+        }
         is_finished
     }
 

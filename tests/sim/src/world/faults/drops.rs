@@ -27,7 +27,7 @@ impl World {
         let known = state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
         let latest = KeyspaceId(state.keyspace_next - 1);
         // The id of the latest temporary keyspace, even if it was dropped. Used to simulate late writes.
-        let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
+        let late_id = (known == Some(latest) || state.is_dropped(latest)).then_some(latest);
         if known.is_none() {
             self.propose(self.create_temp_entry());
         } else if number.is_multiple_of(3) {
@@ -86,10 +86,10 @@ impl World {
     /// Injects the bug [`Mutation::NameFreedEarly`]: confirms a keyspace drop for every member, even for members that
     /// have not applied the drop.
     pub(crate) fn free_name_early(&mut self) {
-        let held = self.sim.log.state.held_names.get(TEMP_KEYSPACE);
-        let Some(held) = held.filter(|_| self.sim.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {
+        if self.sim.plan.mutation != Some(Mutation::NameFreedEarly) {
             return;
-        };
+        }
+        let Some(held) = self.sim.log.state.held_names.get(TEMP_KEYSPACE).cloned() else { return };
         for node in held.waits {
             self.propose(Entry::DropsApplied { node, epoch: held.dropped_in });
         }

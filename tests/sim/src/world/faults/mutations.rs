@@ -93,8 +93,8 @@ impl World {
 
     /// For [`Mutation::ForkedTable`]: gives node 1 a different ring than the other nodes.
     pub(crate) fn fork(&self, id: NodeId, state: &mut Arc<State>) {
-        let Some(ring) = state.ring.as_ref().filter(|_| id == NodeId(1)) else { return };
-        if self.sim.plan.mutation != Some(Mutation::ForkedTable) {
+        let Some(ring) = &state.ring else { return };
+        if id != NodeId(1) || self.sim.plan.mutation != Some(Mutation::ForkedTable) {
             return;
         }
         let mut candidates = state.candidates();

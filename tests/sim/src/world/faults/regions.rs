@@ -66,7 +66,9 @@ impl World {
         let machines: Vec<NodeId> = late.iter().flat_map(|late| self.sim.plan.machines_in(*late)).collect();
         let is_joining = |node: &NodeId| state.members.get(node).is_some_and(|one| one.state == MemberState::Joining);
         let is_off = |node: &NodeId| self.sim.is_unused(*node);
-        if let Some(late) = late.filter(|_| machines.iter().all(is_joining)) {
+        if let Some(late) = late
+            && machines.iter().all(is_joining)
+        {
             self.propose(add_to_region(late, machines, false, None));
         } else if machines.iter().any(is_off) {
             for node in Vec::from_iter(machines.into_iter().filter(is_off)) {
@@ -128,7 +130,10 @@ impl World {
         {
             request.reach = if request.operation.reads() { request.reach } else { Reach::All };
         }
-        let mutation = self.sim.plan.mutation.filter(|_| source != target)?;
+        if source == target {
+            return None;
+        }
+        let mutation = self.sim.plan.mutation?;
         let is_full = |range: &Range| range.age == Age::Any && range.closed == Epoch(0);
         let is_skipped = |range: &Range| match mutation {
             Mutation::RegionGainsUnfetched => is_full(range) && source > target,

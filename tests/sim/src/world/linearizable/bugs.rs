@@ -33,8 +33,11 @@ impl World {
     pub(crate) fn mutate_commands(&self, job: &mut Job) {
         let Job::Decide(round) = job else { return };
         for command in round.draft.commands.iter_mut().filter(|command| matches!(command.action, Action::Apply(_))) {
-            command.validator.take_if(|_| self.sim.plan.mutation == Some(Mutation::OperationUnvalidated));
-            command.condition.take_if(|_| self.sim.plan.mutation == Some(Mutation::OperationUnconditional));
+            match self.sim.plan.mutation {
+                Some(Mutation::OperationUnvalidated) => command.validator = None,
+                Some(Mutation::OperationUnconditional) => command.condition = None,
+                _ => {}
+            }
         }
     }
 
@@ -67,7 +70,10 @@ impl World {
 
     /// Applies the bugs that concern a Paxos message on its arrival. Returns false if the message must be dropped.
     pub(crate) fn mutate_paxos(&mut self, from: NodeId, to: NodeId, message: &mut Message) -> bool {
-        let Some(mutation) = self.sim.plan.mutation.filter(|_| self.sim.plan.paxos.is_some()) else { return true };
+        if self.sim.plan.paxos.is_none() {
+            return true;
+        }
+        let Some(mutation) = self.sim.plan.mutation else { return true };
         self.mutate_offer(mutation, from, to, message);
         match (mutation, &mut *message) {
             (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {
@@ -148,8 +154,10 @@ impl World {
 
     /// For [`Mutation::AnswerFromLaterState`]: the answer that a retry gets from the record of `node`.
     pub(super) fn forged_answer(&self, node: NodeId, request: &Request) -> Option<Bytes> {
-        let is_forged = request.retried && self.sim.plan.mutation == Some(Mutation::AnswerFromLaterState);
-        let key = request.operation.key().filter(|_| is_forged)?.engine_key(PARTITION_BITS);
+        if !request.retried || self.sim.plan.mutation != Some(Mutation::AnswerFromLaterState) {
+            return None;
+        }
+        let key = request.operation.key()?.engine_key(PARTITION_BITS);
         data_types::id(self.sim.machine(node).disk.record(&key).last_write()?.value.as_slice()).ok()
     }
 
@@ -176,7 +184,9 @@ impl World {
             return Vec::new();
         };
         let owners = state.owners_of(key.place(state.partition_bits).partition, key.keyspace);
-        let others = owners.all().into_iter().filter(|owner| !owners.read.contains(owner) && *owner != to);
-        others.filter(|_| owners.read.contains(&from)).collect()
+        if !owners.read.contains(&from) {
+            return Vec::new();
+        }
+        owners.all().into_iter().filter(|owner| !owners.read.contains(owner) && *owner != to).collect()
     }
 }

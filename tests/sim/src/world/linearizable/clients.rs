@@ -108,7 +108,9 @@ impl World {
         // Weak reads are not checked. They are sent because they cause read repairs.
         let event = if is_weak && !writes { None } else { Some(self.sim.history.begin_register(event)) };
         if event.is_none() {
-            let listing = lists::generate(&mut self.registers.rng, &self.sim.keys[key]).filter(|_| self.sim.plan.lists);
+            // Runs without range reads draw one too, or the regression seeds would replay differently.
+            let drawn = lists::generate(&mut self.registers.rng, &self.sim.keys[key]);
+            let listing = if self.sim.plan.lists { drawn } else { None };
             request.quorum = listing.is_none().then_some(1);
             request.operation = listing.map_or(request.operation, Operation::List);
         }
@@ -291,7 +293,8 @@ impl World {
         let SimState { keys, history, now_us, .. } = &mut self.sim;
         for (at, key) in keys.iter().enumerate().filter(|(_, key)| span.contains(&key.engine_key(PARTITION_BITS))) {
             let version = found.iter().find(|listed| listed.key == *key).and_then(|listed| listed.versions.first());
-            let touch = version.filter(|_| !is_typed).and_then(|version| version.expires_ms.checked_sub(TOUCHED_MS));
+            let touch =
+                if is_typed { None } else { version.and_then(|version| version.expires_ms.checked_sub(TOUCHED_MS)) };
             let shown = match version.and_then(|version| version.value.as_deref()) {
                 Some(value) => numbers(value).map(|number| touch.max(Some(number))).collect(),
                 None => vec![None],

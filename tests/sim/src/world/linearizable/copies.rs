@@ -24,9 +24,11 @@ const LAST_OVERLAPPING: usize = 2;
 impl PaxosPlan {
     /// The request id that a client makes at the true time `now_ms`.
     pub(super) fn request_id(&self, client: Option<usize>, now_ms: u64, random: u64) -> u128 {
-        let error_ms =
-            client.filter(|_| self.wrong_clocks).map(|client| CLOCK_ERRORS_MS[client % CLOCK_ERRORS_MS.len()]);
-        match error_ms.unwrap_or(Some(0)) {
+        let error_ms = match client {
+            Some(client) if self.wrong_clocks => CLOCK_ERRORS_MS[client % CLOCK_ERRORS_MS.len()],
+            _ => Some(0),
+        };
+        match error_ms {
             Some(error_ms) => uuid_v7(now_ms.saturating_add_signed(error_ms), random.into()),
             None => random.into(),
         }

@@ -49,7 +49,10 @@ fn repair(key: Key, version: Version) -> Message {
 impl World {
     /// Sometimes breaks the connection on which a proposal is about to be sent, so that the proposal is lost.
     pub(crate) fn may_lose_proposal(&mut self, from: NodeId, to: NodeId, message: &Message) {
-        let Some(plan) = self.sim.plan.paxos.filter(|_| self.sim.phase == Phase::Safety) else { return };
+        if self.sim.phase != Phase::Safety {
+            return;
+        }
+        let Some(plan) = self.sim.plan.paxos else { return };
         let Message::Paxos { key, ask: PaxosAsk::Accept { version, .. }, .. } = message else { return };
         let is_lost = if plan.bursts {
             let at = self.sim.keys.iter().position(|known| known == key).unwrap_or_default();
@@ -72,7 +75,10 @@ impl World {
         let is_due = self.sim.plan.paxos.is_some_and(|plan| rng.chance(plan.repair_percent));
         let machine = self.sim.machine(from);
         let stored = machine.disk.record(&key.engine_key(PARTITION_BITS)).into_versions().pop();
-        let Some(version) = stored.filter(|_| is_due && from != to && machine.node.is_some()) else { return };
+        let Some(version) = stored else { return };
+        if !is_due || from == to || machine.node.is_none() {
+            return;
+        }
         let is_news =
             self.sim.machine(to).disk.record(&key.engine_key(PARTITION_BITS)).latest() < Some(version.written);
         self.send(from, to, Frame::Message(Box::new(repair(key, version))));

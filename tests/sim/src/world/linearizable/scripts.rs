@@ -41,8 +41,10 @@ pub(crate) fn read_after_restart(world: &mut World) {
 pub(crate) fn read_after_move(world: &mut World) {
     let spare = NodeId(world.sim.plan.nodes + 1);
     let accept = Entry::Change { request: ChangeRequest::Accept { node: spare }, seen: None };
-    let key = key_that_leaves_its_third_owner(world, spare, &accept);
-    let Some(key) = key.filter(|_| world.sim.plan.spares > 0) else { return };
+    let Some(key) = key_that_leaves_its_third_owner(world, spare, &accept) else { return };
+    if world.sim.plan.spares == 0 {
+        return;
+    }
     let owners = world.outbid(key);
     world.machine(spare).gone = false;
     world.start(spare);

@@ -143,7 +143,10 @@ impl World {
 
     /// Compares filtered scans with full scans that the client filters.
     pub(crate) fn compare_filtered_scans(&mut self, nodes: &[NodeId]) {
-        let Some(divisor) = self.sim.plan.filter.filter(|_| self.violation.is_none()) else { return };
+        if self.violation.is_some() {
+            return;
+        }
+        let Some(divisor) = self.sim.plan.filter else { return };
         let places: BTreeSet<_> =
             self.sim.keys.iter().map(|key| (key.place(PARTITION_BITS).partition, key.keyspace)).collect();
         for ((partition, keyspace), node) in places.into_iter().take(PARTITIONS_COMPARED).zip(nodes) {

@@ -101,7 +101,10 @@ impl World {
     pub(crate) fn continue_session(&mut self, pending: &PendingRequest, answers: &[(usize, Reply)]) {
         let sim = &self.sim;
         let Sessions { rng, clients, reads } = &mut self.sessions;
-        let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };
+        if clients.is_empty() {
+            return;
+        }
+        let Some(client) = pending.client else { return };
         let session = &mut clients[client];
         session.was_used_at(sim, pending.node, pending.request.reach);
         // Range reads and scans do not update the session token.
@@ -116,7 +119,10 @@ impl World {
         }
         let Some(node) = sim.any_running(rng) else { return };
         let any = &sim.keys[rng.below(sim.keys.len() as u64) as usize];
-        let key = pending.request.operation.key().filter(|_| rng.chance(50)).unwrap_or(any).clone();
+        let key = match pending.request.operation.key() {
+            Some(key) if rng.chance(50) => key.clone(),
+            _ => any.clone(),
+        };
         let promised = session.seen(&key).or_else(|| session.durable.get(&key).copied()).unwrap_or_default();
         let partition = key.place(PARTITION_BITS).partition;
         let below_watermark = sim.machines.iter().all(|machine| promised <= machine.state.watermark(partition).clock);

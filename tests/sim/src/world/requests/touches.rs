@@ -21,8 +21,10 @@ impl World {
         if !sim.plan.touches || rng.chance(50) {
             return;
         }
-        let contested = sim.keys.iter().position(|key| Some(key) == beside.operation.key()).filter(|_| rng.chance(50));
-        let key = contested.unwrap_or_else(|| rng.below(sim.keys.len() as u64) as usize);
+        let key = match sim.keys.iter().position(|key| Some(key) == beside.operation.key()) {
+            Some(contested) if rng.chance(50) => contested,
+            _ => rng.below(sim.keys.len() as u64) as usize,
+        };
         let number = sim.history.touches.len() as u64;
         let touch = Request::new(Operation::Touch { key: sim.keys[key].clone() });
         let request = Request { expires_ms: Some(TOUCHED_MS + number), deadline_ms: beside.deadline_ms, ..touch };

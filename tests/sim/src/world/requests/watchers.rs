@@ -84,7 +84,7 @@ impl Watcher {
             last_node: None,
             token,
             copy: BTreeMap::new(),
-            divisor: sim.plan.filter.filter(|_| number > 0),
+            divisor: if number > 0 { sim.plan.filter } else { None },
         }
     }
 
@@ -173,7 +173,10 @@ impl World {
         let sim = &self.sim;
         let is_far = |last: &NodeId| sim.plan.region_of(*last) != sim.plan.region_of(drawn);
         let last = watcher.last_node.filter(|last| is_far(last) && sim.machine(*last).node.is_some());
-        let node = last.filter(|_| sim.phase != Phase::Safety || watcher.rng.chance(95)).unwrap_or(drawn);
+        let node = match last {
+            Some(last) if sim.phase != Phase::Safety || watcher.rng.chance(95) => last,
+            _ => drawn,
+        };
         watcher.last_node = Some(node);
         self.submit(node, ticket, request);
     }
@@ -248,8 +251,11 @@ impl World {
         let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
         let is_merged = self.sim.plan.workload.is_merged() && self.sim.plan.workload.is_causal();
         let has_expired = |listed: &&Listed| listed.versions.iter().any(|version| version.is_absent(now_ms));
-        let to_read: Vec<Key> =
-            found.iter().filter(has_expired).filter(|_| is_merged).map(|listed| listed.key.clone()).collect();
+        let to_read: Vec<Key> = if is_merged {
+            found.iter().filter(has_expired).map(|listed| listed.key.clone()).collect()
+        } else {
+            Vec::new()
+        };
         found.iter_mut().for_each(|listed| listed.versions.retain(|version| !version.is_absent(now_ms)));
         found.retain(|listed| !listed.versions.is_empty());
         let (reads, filtered_reads) = (self.sim.history.events.len(), self.sim.history.filtered_reads.len());

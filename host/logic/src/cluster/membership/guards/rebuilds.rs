@@ -190,7 +190,7 @@ impl State {
             }
             RebuildChange::TakeTurn { node, is_stuck } => {
                 self.member_mut(*node)?;
-                if let Some(other) = self.rebuilds.others_at_work(*node).next().filter(|_| !is_stuck) {
+                if !is_stuck && let Some(other) = self.rebuilds.others_at_work(*node).next() {
                     return Err(Refusal::Order(format!("{other} is being rebuilt")));
                 }
                 self.rebuilds.turns.insert(*node);

@@ -14,7 +14,8 @@ impl State {
 
     /// The region that leaves, if a keyspace still has owners there.
     pub(in crate::cluster) fn needed_leaving_region(&self) -> Option<RegionId> {
-        self.regions.leaving().map(|region| region.id).filter(|_| self.widest() > self.regions.width())
+        let leaving = self.regions.leaving()?;
+        (self.widest() > self.regions.width()).then_some(leaving.id)
     }
 
     /// Solves the places of each region on their own. A region that leaves keeps the places that it has in `base`, as

@@ -33,8 +33,8 @@ impl Node {
             return;
         }
         let began = |state: &State, id: KeyspaceId| {
-            let loss =
-                state.losses.open.get(&id).filter(|_| state.keyspaces.get(&id).is_some_and(Keyspace::is_linearizable));
+            let is_linearizable = state.keyspaces.get(&id).is_some_and(Keyspace::is_linearizable);
+            let loss = if is_linearizable { state.losses.open.get(&id) } else { None };
             (
                 state.backups.restores.get(&id).map(|restore| restore.epoch),
                 loss.map(|loss| (loss.epoch, loss.partitions.len())),

@@ -58,8 +58,9 @@ fn puts(operation: &Operation) -> impl Iterator<Item = (u32, &Key, &Bytes)> {
 
 /// The validator that must accept the values of puts in a keyspace, unless that has a data type.
 fn validator_of_puts(state: &State, key: &Key) -> Option<ResolverHash> {
-    let validator = state.validators.get(&key.keyspace).copied();
-    validator.filter(|_| state.keyspaces.get(&key.keyspace).is_some_and(|keyspace| !keyspace.typed()))
+    let validator = *state.validators.get(&key.keyspace)?;
+    let keyspace = state.keyspaces.get(&key.keyspace)?;
+    (!keyspace.typed()).then_some(validator)
 }
 
 impl Node {

@@ -23,7 +23,7 @@ impl Node {
         }
         // Without a time, a take-over counts as a client's retry. The key then decides by the request id alone.
         let now = self.view.check_clock(step.now).ok();
-        request.first_arrived_ms = now.filter(|_| !request.retried).map(CheckedTime::unix_ms);
+        request.first_arrived_ms = if request.retried { None } else { now.map(CheckedTime::unix_ms) };
     }
 
     /// Classifies the copy of a write that this node is about to coordinate.

@@ -21,7 +21,9 @@ impl Node {
     pub(super) fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
         if op.policy.kind.has_data_type() {
-            if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
+            if dot.counter != 0
+                && let Some(apply) = &mut op.apply
+            {
                 apply.action = ApplyAction::Rewrite(dot);
             }
         } else if op.write.version.is_touched() {

@@ -225,7 +225,9 @@ impl Hints {
         if core::mem::take(&mut queue.pause) {
             // The owner refused some hints. If it was busy, start over from the first hint. Otherwise skip them until
             // the next pass, so that they don't block the rest.
-            queue.after = queue.after.filter(|_| !busy);
+            if busy {
+                queue.after = None;
+            }
             // Shorten the pause before the next batch if the owner answered `Busy` but still accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
             queue.at += cx.view.limits.hint_retry_ms * 1_000 / part;

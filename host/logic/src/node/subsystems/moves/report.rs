@@ -74,7 +74,10 @@ impl Moves {
     }
 
     fn rebuild_entry(&self, view: &NodeView) -> Option<Entry> {
-        let rebuild = view.state.rebuilds.running(view.me).filter(|_| view.may(Duty::Report))?;
+        let rebuild = view.state.rebuilds.running(view.me)?;
+        if !view.may(Duty::Report) {
+            return None;
+        }
         let partitions: Vec<PartitionId> = self.held().filter(|partition| rebuild.waits.contains(partition)).collect();
         let is_due = !partitions.is_empty();
         is_due
@@ -83,7 +86,9 @@ impl Moves {
 
     fn change_entry(&self, view: &NodeView, has_hints: bool) -> Option<Entry> {
         let me = view.me;
-        view.state.members.get(&me).filter(|_| view.may(Duty::Report))?;
+        if !view.state.members.contains_key(&me) || !view.may(Duty::Report) {
+            return None;
+        }
         if let Some(change) = &view.state.change {
             if let Some(closing) = change.closing {
                 let is_due = !change.seen.contains(&me) && self.durable >= closing;

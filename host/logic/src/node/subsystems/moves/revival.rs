@@ -42,8 +42,10 @@ impl Incoming {
         let is_open = |(id, copies): &(KeyspaceId, u8)| {
             !self.revival.revived.contains(id) && state.holds(view.me, partition, *copies)
         };
-        let is_due = state.rebuilds.doubts(view.me, partition) && !self.revival.is_discarded;
-        for (id, _) in state.all_copies_max().filter(|_| is_due).filter(is_open) {
+        if !state.rebuilds.doubts(view.me, partition) || self.revival.is_discarded {
+            return (BTreeSet::new(), Vec::new());
+        }
+        for (id, _) in state.all_copies_max().filter(is_open) {
             if state.owners_of(partition, id).old.iter().any(|owner| self.compared.get(owner) == Some(&true)) {
                 continue;
             }
@@ -114,9 +116,9 @@ impl Moves {
                 None => return self.fail_pass(cx, partition),
             }
         }
-        match self.incoming.get_mut(&partition).filter(|_| pass.writes > 0) {
-            Some(one) => one.revival.pass = Some(Pass { last, ..pass }),
-            None => self.next_page(cx, partition, pass.keyspaces, last),
+        match self.incoming.get_mut(&partition) {
+            Some(one) if pass.writes > 0 => one.revival.pass = Some(Pass { last, ..pass }),
+            _ => self.next_page(cx, partition, pass.keyspaces, last),
         }
     }
 

@@ -25,7 +25,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     pub(super) fn wake(&self) -> Option<MonoUs> {
-        self.at.filter(|_| !self.is_running)
+        if self.is_running { None } else { self.at }
     }
 }
 

@@ -69,9 +69,9 @@ impl Moves {
         partition: PartitionId,
     ) {
         let now = cx.now.mono_us;
-        let Some(one) = self.incoming.get(&partition).filter(|_| !self.is_dropping(partition, 0)) else {
-            self.postpone(cx.view, now, partition, MoveDirection::In, None);
-            return;
+        let one = match self.incoming.get(&partition) {
+            Some(one) if !self.is_dropping(partition, 0) => one,
+            _ => return self.postpone(cx.view, now, partition, MoveDirection::In, None),
         };
         let (orphans, whole) = one.undecided(cx.view, partition);
         if !orphans.is_empty() {
@@ -145,10 +145,11 @@ impl Moves {
             // This node has found a reachable owner, so clear any `Unreachable` error from the move's status.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
-        let copy = self.incoming.get(&partition).filter(|_| way == MoveDirection::In).and_then(|one| one.copy.clone());
+        let is_incoming = way == MoveDirection::In;
+        let copy = if is_incoming { self.incoming.get(&partition).and_then(|one| one.copy.clone()) } else { None };
         for node in nodes {
             if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose, copy.clone()) {
-                if let Some(one) = self.incoming.get_mut(&partition).filter(|_| way == MoveDirection::In) {
+                if is_incoming && let Some(one) = self.incoming.get_mut(&partition) {
                     one.is_source_whole = cx.view.state.is_whole(node, partition);
                 }
                 return self.set_phase(way, partition, Phase::Comparing(node));

@@ -87,7 +87,7 @@ impl Proposer {
             Decided::ConditionFailed(current) => {
                 // The stored state of a data type means nothing to a client, so return only its revision.
                 let shown = |version: Version| {
-                    let value = version.value.filter(|_| !is_typed);
+                    let value = if is_typed { None } else { version.value };
                     Box::new(Version { value, written: latest, ..version })
                 };
                 Err(OpError::ConditionFailed { current: current.map(shown) })

@@ -38,7 +38,7 @@ impl Scrubber {
     fn agenda(&self, limits: &Limits) -> impl Iterator<Item = Due<Task>> {
         let late = self.fetches.iter().map(|(tag, fetch)| Due { at: fetch.deadline, task: Task::GiveUpFetch(*tag) });
         let has_capacity = self.fetches.len() < FETCHES_MAX;
-        let damaged = self.damaged.front().filter(|_| has_capacity);
+        let damaged = if has_capacity { self.damaged.front() } else { None };
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });

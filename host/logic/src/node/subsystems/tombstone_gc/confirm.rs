@@ -123,7 +123,7 @@ impl TombstoneGc {
     /// The partition that tombstone GC compares next with its other owners, and when.
     pub(super) fn next_to_confirm(&self, can_compare: bool) -> Option<(MonoUs, PartitionId)> {
         let may_begin = can_compare && self.knows_purged();
-        self.due.first().copied().filter(|_| may_begin)
+        if may_begin { self.due.first().copied() } else { None }
     }
 
     /// Starts to compare the partitions that are due for tombstone GC with their other owners, as long as anti-entropy
