@@ -54,8 +54,8 @@ pub struct Salvage {
 pub struct Sifted {
     /// Records that were withheld in whole or in part, because other owners should know better.
     pub withheld: u64,
-    /// Records that were kept for lack of a whole owner, although their keys may have been deleted and purged.
-    pub doubtful: u64,
+    /// Records that were kept for lack of a complete owner, although their keys may have been deleted and purged.
+    pub unchecked: u64,
 }
 
 impl Salvage {
@@ -152,7 +152,7 @@ impl Salvage {
     /// Ends the salvage, once `state` shows that the rebuild has begun. The digests must be loaded only afterwards.
     ///
     /// An outdated store may have values whose deletes were purged. So this [withholds](withheld) the versions up to
-    /// the GC watermark, if a whole owner is left: every owner had all of those. It removes what `me` does not own.
+    /// the GC watermark, if a complete owner is left: every owner had all of those. It removes what `me` does not own.
     ///
     /// # Errors
     /// When the store can't read or write. The next call starts over.
@@ -206,8 +206,8 @@ impl Sifted {
             versions.clear();
         } else if !versions.iter().any(may_be_purged) {
             return None;
-        } else if state.whole_owners(partition, key.keyspace).all(|owner| owner == me) {
-            self.doubtful += 1;
+        } else if state.complete_owners(partition, key.keyspace).all(|owner| owner == me) {
+            self.unchecked += 1;
             return None;
         } else {
             versions.retain(|version| !may_be_purged(version));

@@ -246,11 +246,11 @@ mutations! {
     /// Injected bug: a read or a failed condition returns a value without first storing it on a majority.
     NoWriteBack, "no-write-back";
     /// Injected bug: a version that a repair has stored against a promise counts as a Paxos vote.
-    NoDoubt, "no-doubt";
+    NoUnvotedBallot, "no-unvoted-ballot";
     /// Injected bug: after a restart, an owner counts all its stored versions as Paxos votes.
-    NoDoubtAfterRestart, "no-doubt-after-restart";
+    NoUnvotedBallotAfterRestart, "no-unvoted-ballot-after-restart";
     /// Injected bug: a new owner counts all the versions that it has fetched as Paxos votes.
-    NoDoubtAfterMove, "no-doubt-after-move";
+    NoUnvotedBallotAfterMove, "no-unvoted-ballot-after-move";
     /// Injected bug: while a partition moves, a Paxos round needs a majority in only one of the two rings.
     OneMajority, "one-majority";
     /// Injected bug: an owner accepts an offer although it has a later version than the one that the offer builds on.
@@ -337,8 +337,8 @@ mutations! {
     RebuiltVotesEarly, "rebuilt-votes-early";
     /// Injected bug: a rebuilt node keeps the outdated records that tombstone GC has purged on the other owners.
     SalvageUnsifted, "salvage-unsifted";
-    /// Injected bug: a starting process gives up on a witness behind a long link.
-    SlowWitnessSkipped, "slow-witness-skipped";
+    /// Injected bug: a starting process gives up on a mark keeper behind a long link.
+    SlowKeeperSkipped, "slow-keeper-skipped";
     /// Injected bug: after a recovery, owners count in quorums before they have merged their copies.
     SurvivorsUnmerged, "survivors-unmerged";
     /// Injected bug: a recovery continues with the next epoch that the survivors know.

@@ -132,7 +132,7 @@ pub enum BackupChange {
     Saved { schedule: String, backup: Completed, repository: u128, lacking: Option<String> },
     /// The leader has read a share of the objects of a schedule's repository.
     Checked { schedule: String, cursor: u64, damage: Option<String> },
-    /// Opens the whole keyspaces of a restore that lacks others, and remembers them.
+    /// Opens the complete keyspaces of a restore that lacks others, and remembers them.
     OpenEarly { keyspaces: BTreeMap<KeyspaceId, u128> },
     /// [`Self::EndRestore`] of a restore that has opened the keyspaces `opened_early` before. It forgets them.
     EndRestoreWith { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool, opened_early: BTreeSet<KeyspaceId> },

@@ -246,13 +246,13 @@ impl Membership {
         for id in before.keys().filter(|id| !self.roster.contains_key(id)).copied().collect::<Vec<_>>() {
             self.forget(now, id, out);
         }
-        let fresh: Vec<Identity> = self
+        let newcomers: Vec<Identity> = self
             .roster
             .iter()
             .filter(|(id, incarnation)| **id != self.me && before.get(id) != Some(incarnation))
             .map(|(id, incarnation)| Identity::new(*id, *incarnation))
             .collect();
-        for id in fresh {
+        for id in newcomers {
             let presumed = core::iter::once(foca::Member::alive(id));
             self.drive(now, out, |swim, runtime| swim.apply_many(presumed, false, &mut *runtime));
             self.drive(now, out, |swim, runtime| swim.announce(id, &mut *runtime));

@@ -18,7 +18,7 @@ impl Availability<'_> {
     /// Whether a partition can be read and written with the quorums of its keyspace.
     #[must_use]
     pub fn serves(&self, state: &State, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
-        let counts = |owner: &NodeId| self.reached.contains(owner) && state.is_whole(*owner, partition);
+        let counts = |owner: &NodeId| self.reached.contains(owner) && state.is_complete(*owner, partition);
         let has_quorum = |owners: &[NodeId], tally: Tally| {
             let answering = owners.iter().zip(0..).filter(|(owner, _)| counts(owner));
             tally.suffices(answering.fold(0, |set, (_, at)| set | 1 << at), &Spread::default())

@@ -254,8 +254,8 @@ impl ReadOp {
         if tally.suffices(slots, &self.spread) {
             return None;
         }
-        let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-        tally.next_to_ask(slots, fresh)
+        let unasked = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
+        tally.next_to_ask(slots, unasked)
     }
 
     /// The requests that have not been answered, with their owners.
@@ -363,8 +363,8 @@ impl ReadOp {
                     .owners
                     .iter()
                     .position(|o| matches!(o.response, OwnerResponse::Digest(_)) && o.reported_digest().is_some());
-                let fresh = || self.owners.iter().position(|o| o.asked.is_none());
-                if let Some(i) = known.or_else(fresh) {
+                let unasked = || self.owners.iter().position(|o| o.asked.is_none());
+                if let Some(i) = known.or_else(unasked) {
                     put(&mut self.owners[i], Want::Record);
                 }
             }

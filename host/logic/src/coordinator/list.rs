@@ -377,8 +377,8 @@ impl ListOp {
             if enough && !core::mem::take(&mut more) {
                 break;
             }
-            let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-            let Some(at) = self.tally().next_to_ask(slots, fresh) else { break };
+            let unasked = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
+            let Some(at) = self.tally().next_to_ask(slots, unasked) else { break };
             self.owners[at].asked = Some(self.lead.is_none());
             asks.push((self.owners[at].node, self.request_for(&self.owners[at])));
         }

@@ -108,7 +108,8 @@ impl Votes {
     pub fn is_chosen(&self) -> bool {
         let digest = self.latest_report().map_or(0, |report| report.digest);
         let ballot = self.latest().map_or(Hlc::ZERO, |version| version.written);
-        let accepts = |report: &Report| report.digest == digest && (report.doubt == Hlc::ZERO || report.doubt < ballot);
+        let accepts =
+            |report: &Report| report.digest == digest && (report.unvoted == Hlc::ZERO || report.unvoted < ballot);
         let voters = self.reports.iter().fold(0, |bits, (owner, report)| bits | u32::from(accepts(report)) << owner);
         self.tally.suffices(voters, &Spread::default())
     }

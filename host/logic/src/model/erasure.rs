@@ -125,8 +125,9 @@ pub fn merged(parts: &[Version], value: Bytes) -> Version {
     let timed: Vec<_> =
         parts.iter().map(|part| if part.is_tombstone() { with_ttl(part) } else { part.clone() }).collect();
     let merged = Version::merged(&timed, value);
-    let whole = parts.iter().filter(|part| (part.expires_ms, &part.value) == (merged.expires_ms, &merged.value));
-    match whole.map(birth).max().or_else(|| parts.iter().map(birth).min()) {
+    let same_as_merged =
+        parts.iter().filter(|part| (part.expires_ms, &part.value) == (merged.expires_ms, &merged.value));
+    match same_as_merged.map(birth).max().or_else(|| parts.iter().map(birth).min()) {
         Some(born) if born < merged.written => {
             let dot = Dot { counter: hash([merged.dot.counter, born.0]), ..merged.dot };
             Version { dot, lineage: Lineage { born, ..Lineage::NONE }, ..merged }
@@ -181,7 +182,7 @@ impl Survivors {
     /// Takes out the old deletes and the values that precede one of them, if there are such values.
     ///
     /// The resolver decides between these as it did before, because an old delete that had lost must not begin to
-    /// erase. Later values start afresh.
+    /// erase. Later values start from nothing.
     pub fn take_old_conflict(&mut self) -> Option<Vec<Version>> {
         let latest = self.old_deletes.iter().map(|delete| delete.written).max()?;
         let mut conflict: Vec<Version> = self.values.extract_if(.., |value| value.written <= latest).collect();

@@ -88,7 +88,7 @@ pub trait Adapt: Send + Sync {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unpacked {
     /// Decoding succeeded: the storage adapter turned the stored bytes back into the original value.
-    Whole,
+    Intact,
     /// The stored bytes are corrupt, or belong to a different storage key.
     Damaged,
     /// The value was written with another encryption key or format. The store treats the value as corrupt, but counts

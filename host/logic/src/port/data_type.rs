@@ -68,7 +68,7 @@ pub trait DataTypes: Send + Sync {
 /// The living states of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct States {
-    pub whole: Vec<Bytes>,
+    pub intact: Vec<Bytes>,
     /// The states of which a delete has removed a part, each with the cutoff of that delete.
     pub straddling: Vec<(Bytes, Hlc)>,
 }
@@ -82,7 +82,7 @@ impl States {
             if lineage.born < lineage.cutoff {
                 states.straddling.push((state, lineage.cutoff));
             } else {
-                states.whole.push(state);
+                states.intact.push(state);
             }
         }
         states
@@ -90,18 +90,18 @@ impl States {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.whole.is_empty() && self.straddling.is_empty()
+        self.intact.is_empty() && self.straddling.is_empty()
     }
 
     /// The only state, if it needs neither a join nor trimming.
     #[must_use]
     pub fn single(&self) -> Option<&Bytes> {
-        if self.whole.len() == 1 && self.straddling.is_empty() { self.whole.first() } else { None }
+        if self.intact.len() == 1 && self.straddling.is_empty() { self.intact.first() } else { None }
     }
 
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.whole.iter().chain(self.straddling.iter().map(|(state, _)| state)).map(Bytes::len).sum()
+        self.intact.iter().chain(self.straddling.iter().map(|(state, _)| state)).map(Bytes::len).sum()
     }
 
     /// The states without their deleted content.
@@ -110,13 +110,13 @@ impl States {
     /// [`TypeError`] if the plugin fails.
     pub fn trimmed(&self, types: &dyn DataTypes, data_type: ResolverHash) -> Result<Vec<Bytes>, TypeError> {
         let trimmed = self.straddling.iter().map(|(state, cutoff)| types.drop_before(data_type, state, *cutoff));
-        self.whole.iter().cloned().map(Ok).chain(trimmed).collect()
+        self.intact.iter().cloned().map(Ok).chain(trimmed).collect()
     }
 }
 
 impl From<Vec<Bytes>> for States {
-    fn from(whole: Vec<Bytes>) -> Self {
-        Self { whole, straddling: Vec::new() }
+    fn from(intact: Vec<Bytes>) -> Self {
+        Self { intact, straddling: Vec::new() }
     }
 }
 

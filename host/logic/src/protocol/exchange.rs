@@ -229,9 +229,9 @@ pub enum Work {
     ///
     /// In the first requested bucket, the read starts after the storage key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
-    /// Read the records of these hash buckets in order, starting after the storage key `after`. If the flag `whole` is
-    /// set, the read fails when it meets a damaged record.
-    Page { range: Range, buckets: Vec<u16>, after: Bytes, whole: bool },
+    /// Read the records of these hash buckets in order, starting after the storage key `after`. With `must_be_intact`,
+    /// the read fails when it meets a damaged record.
+    Page { range: Range, buckets: Vec<u16>, after: Bytes, must_be_intact: bool },
 }
 
 /// The result of a local read for anti-entropy.

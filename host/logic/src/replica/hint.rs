@@ -375,9 +375,9 @@ mod tests {
             for (at, count, write) in steps {
                 if write {
                     newer += 1;
-                    let fresh = job(&key("k"), version(2, newer, Hlc(newer), Some("newer")));
-                    merge_writes(plain.ports(&FakeResolver::Work), std::slice::from_ref(&fresh));
-                    merge_writes(replayed.ports(&FakeResolver::Work), &[fresh]);
+                    let newer_write = job(&key("k"), version(2, newer, Hlc(newer), Some("newer")));
+                    merge_writes(plain.ports(&FakeResolver::Work), std::slice::from_ref(&newer_write));
+                    merge_writes(replayed.ports(&FakeResolver::Work), &[newer_write]);
                 }
                 let from = at.index(jobs.len());
                 merge_writes(replayed.ports(&FakeResolver::Work), &jobs[from..jobs.len().min(from + count)]);

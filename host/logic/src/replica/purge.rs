@@ -115,7 +115,7 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
     let deltas = Vec::new();
     let gone = BTreeSet::new();
     let mut part = PurgeBatch { ports, purge, rules, batch, deltas, gone, gone_bytes: 0 };
-    let next = if purge.whole { part.purge_by_scan()? } else { part.purge_by_index()? };
+    let next = if purge.scans_all { part.purge_by_scan()? } else { part.purge_by_index()? };
     let PurgeBatch { mut batch, deltas, gone, gone_bytes, .. } = part;
     if next.is_none() {
         batch.push(tombstones::mark(purge.partition, purge.watermark));

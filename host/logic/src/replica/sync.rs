@@ -330,7 +330,7 @@ impl Session {
         let after = self.bulk.after.clone();
         match bulk {
             Some((TransferDirection::Push, buckets)) => {
-                SyncAction::Work(Work::Page { range, buckets, after, whole: false })
+                SyncAction::Work(Work::Page { range, buckets, after, must_be_intact: false })
             }
             Some((TransferDirection::Pull, buckets)) => self.ask(SyncAsk::Pull { range, buckets, after }),
             None => SyncAction::Done(End::Repaired),

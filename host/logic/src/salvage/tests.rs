@@ -140,13 +140,13 @@ fn outdated() -> Salvage {
 }
 
 #[test]
-fn an_outdated_record_below_the_watermark_stays_only_without_a_whole_owner() {
-    for (rebuilt, withheld, doubtful) in [(&[1, 2][..], 1, 0), (&[1, 2, 3], 0, 1)] {
+fn an_outdated_record_below_the_watermark_stays_only_without_a_complete_owner() {
+    for (rebuilt, withheld, unchecked) in [(&[1, 2][..], 1, 0), (&[1, 2, 3], 0, 1)] {
         let (disk, state) = (Disk::default(), purged_with(rebuilt));
         put_record(&disk, &state, "maybe purged", 5);
         put_record(&disk, &state, "recent", 6);
         outdated().write(&disk).unwrap();
-        assert_eq!(outdated().finish(&disk, &state, NodeId(1)), Ok(Sifted { withheld, doubtful }));
+        assert_eq!(outdated().finish(&disk, &state, NodeId(1)), Ok(Sifted { withheld, unchecked }));
         assert_eq!(
             [disk.record(&key("maybe purged")).is_empty(), disk.record(&key("recent")).is_empty()],
             [withheld == 1, false]

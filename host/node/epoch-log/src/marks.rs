@@ -1,14 +1,14 @@
 //! Keeps this node's disk marks and those of its peers, by which an old copy of a data directory is refused.
 //!
-//! [`mks_logic::cluster::Witness`] has the rules. This module stores what they need in [`Table::Meta`], and shares it
-//! among the peer transport, the epoch log and the store.
+//! [`mks_logic::cluster::MarkKeeper`] has the rules. This module stores what they need in [`Table::Meta`], and shares
+//! it among the peer transport, the epoch log and the store.
 
 mod store;
 
 pub use store::MarkedStore;
 
 use bytes::Bytes;
-use mks_logic::cluster::{DiskHistory, DiskMark, State, Witness};
+use mks_logic::cluster::{DiskHistory, DiskMark, MarkKeeper, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use parking_lot::Mutex;
@@ -47,7 +47,7 @@ pub struct Marks {
     shown: OnceLock<Bytes>,
     /// The number of batches that are durable on this node's disk.
     synced: AtomicU64,
-    witness: Mutex<Witness>,
+    witness: Mutex<MarkKeeper>,
     witness_changed: Notify,
     refusal: watch::Sender<Option<OldCopy>>,
     is_removed: watch::Sender<bool>,
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_copy_that_was_accepted_once_is_accepted_at_its_next_start() {
         let disk = open(&Options { engine: Engine::Memory, ..Options::default() }).unwrap();
-        let witness: Witness = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
+        let witness: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
         let is_refused = |(boot_id, accept_old_copy)| {
             let marks = Arc::<Marks>::default();
             let store = MarkedStore::new(Arc::clone(&disk), Arc::clone(&marks)).unwrap();
@@ -193,7 +193,7 @@ mod tests {
     fn the_stored_forms_never_change() {
         let history = DiskHistory::default().next(7, 8, 0).next(7, 9, 300);
         assert_eq!(encode(&history)[..], [1, 7, 9, 2, 0, 0, 8, 0xAC, 2]);
-        let witness: Witness = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
+        let witness: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
         assert!(witness.is_old_copy(NodeId(2), &history));
     }
 }

@@ -7,13 +7,13 @@ pub(crate) mod restore;
 use super::identity::Identity;
 use super::options::{Options, StartError};
 use super::wire::{Status, WireError, request_status};
-use mks_logic::cluster::{State, WITNESS_WAIT_MS};
+use mks_logic::cluster::{KEEPER_WAIT_MS, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-const ANSWER_WAIT: Duration = Duration::from_millis(WITNESS_WAIT_MS);
+const ANSWER_WAIT: Duration = Duration::from_millis(KEEPER_WAIT_MS);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.

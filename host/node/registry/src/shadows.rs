@@ -104,7 +104,7 @@ impl Shadows {
                 Replay::by_value(settings, job.plugin, &job.key, siblings, merged)
             }
             (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) if states.straddling.is_empty() => {
-                let states = states.whole.clone();
+                let states = states.intact.clone();
                 let question = text.clone();
                 let answer = answer.clone();
                 let called = || Called::Question { states, question, answer };

@@ -184,11 +184,11 @@ impl Rebuilder {
         let (state, store) = (states.borrow().clone(), Arc::clone(store));
         let partitions = state.rebuilds.running(self.node).map_or(0, |rebuild| rebuild.waits.len());
         let sifted = self.on_disk(move |this| salvage.finish(&*store, &state, this.node)).await;
-        let Sifted { withheld, doubtful } = sifted.context("can't finish the new store")?;
+        let Sifted { withheld, unchecked } = sifted.context("can't finish the new store")?;
         info!(partitions, withheld, "the rebuild has begun: this node fetches what it lacks from the other owners");
-        if doubtful > 0 {
+        if unchecked > 0 {
             warn!(
-                doubtful,
+                doubtful = unchecked,
                 "some recovered records can't be checked against a complete replica, so deleted keys may reappear"
             );
         }

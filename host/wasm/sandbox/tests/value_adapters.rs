@@ -52,7 +52,7 @@ fn values_survive_a_round_trip_through_the_built_in_adapters() {
         let mut packed = plain.clone();
         adapter.pack(&mut packed).expect("packed");
         assert!(packed.iter().zip(plain.iter()).all(|(packed, plain)| packed != plain));
-        assert_eq!(adapter.unpack(&mut packed), Ok(vec![Unpacked::Whole; 4]));
+        assert_eq!(adapter.unpack(&mut packed), Ok(vec![Unpacked::Intact; 4]));
         assert_eq!(packed, plain);
         let counters = adapter.counters();
         assert_eq!((counters.packed, counters.unpacked, counters.damaged, counters.failures), (4, 4, 0, 0));
@@ -78,7 +78,7 @@ fn the_sandboxed_and_the_native_adapters_use_the_same_format() {
     encrypt.pack(&mut one).expect("packed");
     assert_eq!(native.unpack(b"name", &one.values), Ok(value.to_vec()));
     let mut one = rows(&[("name", &native.pack(b"name", &value, &[3; 24]))]);
-    assert_eq!(encrypt.unpack(&mut one), Ok(vec![Unpacked::Whole]));
+    assert_eq!(encrypt.unpack(&mut one), Ok(vec![Unpacked::Intact]));
     assert_eq!(one.values, value);
 }
 
@@ -91,7 +91,7 @@ fn ciphertexts_differ_and_decrypt_only_with_the_same_key_and_name() {
     let each: Vec<Vec<u8>> = packed.iter().map(<[u8]>::to_vec).collect();
     assert_ne!(each[0], each[1]);
     let mut swapped = rows(&[("a", &each[0]), ("a", &each[2]), ("b", b"rubbish"), ("b", &each[2])]);
-    let (whole, damaged) = (Unpacked::Whole, Unpacked::Damaged);
+    let (whole, damaged) = (Unpacked::Intact, Unpacked::Damaged);
     assert_eq!(encrypt.unpack(&mut swapped), Ok(vec![whole, damaged, damaged, whole]));
     assert_eq!(swapped.iter().collect::<Vec<_>>(), [&b"same"[..], b"", b"", b"same"]);
     let other = opened(&sandbox, &ENCRYPT, &with_key(2));
@@ -144,7 +144,7 @@ fn a_third_party_adapter_can_intercept_values() {
     assert_eq!((adapter.form(), opened.plan.is_some()), ("by-hand as-is/1", false));
     let mut some = rows(&[("a", b"one"), ("b", b"two")]);
     adapter.pack(&mut some).expect("packed");
-    assert_eq!(adapter.unpack(&mut some), Ok(vec![Unpacked::Whole; 2]));
+    assert_eq!(adapter.unpack(&mut some), Ok(vec![Unpacked::Intact; 2]));
     assert_eq!(some, rows(&[("a", b"one"), ("b", b"two")]));
 }
 
@@ -178,7 +178,7 @@ fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
         let error = adapter.pack(&mut some.clone()).expect_err("no answer");
         assert!(error.reason.contains(words) && error.adapter == "by-hand", "{words}: {error}");
         let mut again = some.clone();
-        assert_eq!(adapter.unpack(&mut again), Ok(vec![Unpacked::Whole; 2]), "the next call works");
+        assert_eq!(adapter.unpack(&mut again), Ok(vec![Unpacked::Intact; 2]), "the next call works");
         assert_eq!(adapter.counters().failures, 1);
     }
     let outcomes = with("(i32.store (i32.const 84) (i32.const 3))");
@@ -215,7 +215,7 @@ impl Adapt for Wrong {
     }
 
     fn unpack(&self, rows: &mut Rows) -> Result<Vec<Unpacked>, AdaptError> {
-        Ok(vec![Unpacked::Whole; rows.len()])
+        Ok(vec![Unpacked::Intact; rows.len()])
     }
 }
 
@@ -285,7 +285,7 @@ proptest! {
             let plain = rows.clone();
             chain.iter().try_for_each(|adapter| adapter.pack(&mut rows)).expect("packed");
             for adapter in chain.iter().rev() {
-                prop_assert_eq!(adapter.unpack(&mut rows), Ok(vec![Unpacked::Whole; values.len()]));
+                prop_assert_eq!(adapter.unpack(&mut rows), Ok(vec![Unpacked::Intact; values.len()]));
             }
             prop_assert_eq!(rows, plain);
             Ok(())

@@ -43,12 +43,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let agreed = Record::of(register(Some(b"agreed")));
     let records =
         [Record::of(version(1, 1, Some(b"value"))), Record::of(version(1, 1, None)), causal, siblings, agreed];
-    let whole = records.iter().map(|record| record.encode().to_vec());
+    let complete = records.iter().map(|record| record.encode().to_vec());
     // The same records as `run` splits them: the metadata length, the metadata and the values, without a checksum.
     let bare = records.iter().map(|record| {
         let bytes = record.encode();
         let meta = usize::from(bytes[1]);
         [&[bytes[1]], &bytes[2..2 + meta], &bytes[6 + meta..]].concat()
     });
-    whole.chain(bare).collect()
+    complete.chain(bare).collect()
 }

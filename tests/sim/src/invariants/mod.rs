@@ -250,7 +250,7 @@ pub(crate) struct StateDots(BTreeSet<(Key, Hlc, Dot)>);
 
 impl StateDots {
     pub(crate) fn note(&mut self, sim: &SimState, effects: &[Effect]) {
-        let writes = effects.iter().filter_map(write_of).filter(|(.., fresh)| *fresh && sim.plan.workload.is_typed());
+        let writes = effects.iter().filter_map(write_of).filter(|(.., is_new)| *is_new && sim.plan.workload.is_typed());
         self.0.extend(writes.map(|(key, version, _)| (key.clone(), version.written, version.dot)));
     }
 

@@ -6,7 +6,7 @@ use super::plugins::MockPlugins;
 use crate::plan::{MS, START_MS};
 use bytes::Bytes;
 use mks_logic::cluster::access::Access;
-use mks_logic::cluster::{DiskHistory, DiskMark, LEVEL, State, Witness};
+use mks_logic::cluster::{DiskHistory, DiskMark, LEVEL, MarkKeeper, State};
 use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::model::time::Now;
@@ -187,9 +187,9 @@ impl Machine {
 #[derive(Debug, Default)]
 pub struct DiskMarks {
     pub(crate) history: DiskHistory,
-    pub(crate) witness: Witness,
+    pub(crate) keeper: MarkKeeper,
     /// For each peer, the fsyncs that its disk had made when its admitted process sent the latest frame. The simulator
-    /// knows from this which copies `witness` must refuse.
+    /// knows from this which copies `keeper` must refuse.
     pub(crate) heard: BTreeMap<NodeId, u64>,
     /// An earlier state of the disk, with the history that it holds.
     pub(crate) copy: Option<(Disk, DiskHistory)>,

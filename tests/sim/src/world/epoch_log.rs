@@ -180,7 +180,7 @@ impl World {
         let mut state = Arc::clone(&machine.state);
         self.copy_at_once(&mut state);
         self.fork(id, &mut state);
-        self.ignore_doubt(id, &mut state);
+        self.ignore_being_in_doubt(id, &mut state);
         self.keep_validator(id, &mut state);
         if self.sim.plan.mutation == Some(Mutation::SameIncarnation)
             && state.members.get(&id).is_some_and(|m| m.boot_id == machine.boot_id)

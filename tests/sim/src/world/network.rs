@@ -227,11 +227,11 @@ impl World {
         let dies =
             plan.workload == Workload::Tombstones && plan.faults.has(Fault::Kill) && self.sim.phase == Phase::Safety;
         let Frame::Message(message) = frame else { return };
-        let fresh = matches!(
+        let is_new = matches!(
             **message,
             Message::Write { write: Write { origin: WriteOrigin::Client | WriteOrigin::Ordered, .. }, .. }
         );
-        if dies && fresh && self.fault_rngs[Fault::Kill as usize].chance(DIES_PERCENT) {
+        if dies && is_new && self.fault_rngs[Fault::Kill as usize].chance(DIES_PERCENT) {
             self.machine(from).dying = true;
             self.schedule_local(from, 0, ProcessEvent::Die);
         }

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl World {
-    /// Chooses at most half of the members. Of several surviving regions, each is whole: a run adds too few nodes to
-    /// fill one up.
+    /// Chooses at most half of the members. Of several surviving regions, each is complete: a run adds too few nodes
+    /// to fill one up.
     fn choose_survivors(&self, node: NodeId, number: u64) -> BTreeSet<NodeId> {
         let (state, plan) = (&self.sim.log.state, &self.sim.plan);
         let members = || state.members.keys().copied().filter(|id| !self.sim.machine(*id).gone);

@@ -87,7 +87,7 @@ impl World {
         for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
             let rules = [(KEYSPACE, PurgeRule::Latest)].into();
             let after = bytes::Bytes::new();
-            let purge = Purge { partition, watermark, horizon: None, rules, whole: true, after };
+            let purge = Purge { partition, watermark, horizon: None, rules, scans_all: true, after };
             self.gc_work(id, &GcWork::Purge(purge));
         }
     }
@@ -102,7 +102,9 @@ impl World {
             (Mutation::ExpiryByOwnClock, Some(horizon)) => horizon.expired_ms = wall_ms,
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
             (Mutation::ErasedKept, _) => purge.rules = [(KEYSPACE, PurgeRule::Never)].into(),
-            (Mutation::LivingPurged, _) => (purge.rules, purge.whole) = ([(KEYSPACE, PurgeRule::Latest)].into(), true),
+            (Mutation::LivingPurged, _) => {
+                (purge.rules, purge.scans_all) = ([(KEYSPACE, PurgeRule::Latest)].into(), true)
+            }
             _ => {}
         }
         // Injected bug: the node may reuse the dots (version ids) of purged records. The purge reports them to a

@@ -19,7 +19,7 @@ const CHECK_ALL_MS: u64 = 30 * 24 * 3_600_000;
 pub struct BackupDetails {
     /// By the name of the target. A schedule without an entry has the defaults.
     pub schedules: BTreeMap<String, ScheduleDetails>,
-    /// The whole keyspaces that a restore has opened although it lacked others, each with its
+    /// The complete keyspaces that a restore has opened although it lacked others, each with its
     /// [`crate::cluster::Restore::id`]. Clients may have written to them since, so the same command leaves them alone
     /// when it is repeated.
     pub opened_early: BTreeMap<KeyspaceId, u128>,

@@ -2,4 +2,4 @@
 
 pub(in crate::cluster) mod rebuilds;
 pub(in crate::cluster) mod status;
-pub(in crate::cluster) mod witness;
+pub(in crate::cluster) mod keeper;

@@ -56,7 +56,7 @@ impl State {
         next.remove_dead_members();
         next.epoch = next.generation.began;
         next.lower_copies(self);
-        next.doubt_changed_partitions(self);
+        next.put_changed_partitions_in_doubt(self);
         *self = next;
         Ok(Applied::Done)
     }
@@ -159,10 +159,10 @@ impl State {
             let fitted = self.fitted_copies(id, if then.n > now.n { then } else { now });
             self.keyspaces.entry(id).and_modify(|keyspace| keyspace.set_copies(fitted));
             let is_lost = |one: &PartitionId| {
-                let is_whole = |owner: NodeId| self.has_living(owner) && !before.is_damaged(owner, *one);
+                let is_complete = |owner: NodeId| self.has_living(owner) && !before.is_damaged(owner, *one);
                 let owners = before.owners_of(*one, id);
-                let has_whole_owner = owners.read.iter().chain(owners.old).copied().any(is_whole);
-                before.loses_partition(self, *one, id) || before.keeps_owner(self, *one, id) && !has_whole_owner
+                let has_complete_owner = owners.read.iter().chain(owners.old).copied().any(is_complete);
+                before.loses_partition(self, *one, id) || before.keeps_owner(self, *one, id) && !has_complete_owner
             };
             self.record_loss(id, &Vec::from_iter(before.partitions().filter(is_lost)), None);
         }
@@ -174,8 +174,8 @@ impl State {
     }
 
     /// Lets the owners of each partition that has changed merge their copies, before they count in its quorums.
-    fn doubt_changed_partitions(&mut self, before: &Self) {
-        let mut doubts: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
+    fn put_changed_partitions_in_doubt(&mut self, before: &Self) {
+        let mut in_doubt: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
         for partition in before.partitions() {
             let owners = self.gc_owners(partition);
             let living = Vec::from_iter(owners.iter().copied().filter(|owner| self.has_living(*owner)));
@@ -185,7 +185,7 @@ impl State {
             let holders = before.all_owners(partition, RING_WIDTH_MAX).into_iter().chain(living.iter().copied());
             self.gc.unconfirm(partition, holders);
             if living.len() > 1 {
-                living.iter().for_each(|owner| _ = doubts.entry(*owner).or_default().insert(partition));
+                living.iter().for_each(|owner| _ = in_doubt.entry(*owner).or_default().insert(partition));
                 if !living.iter().any(|owner| before.is_damaged(*owner, partition)) {
                     let mut sources = before.all_owners(partition, before.widest());
                     sources.retain(|owner| self.has_living(*owner));
@@ -193,7 +193,7 @@ impl State {
                 }
             }
         }
-        for (node, mut waits) in doubts {
+        for (node, mut waits) in in_doubt {
             let earlier = self.rebuilds.latest.remove(&node);
             let receipts_lost_ms = earlier.as_ref().map_or(0, |earlier| earlier.receipts_lost_ms);
             waits.extend(earlier.into_iter().flat_map(|earlier| earlier.waits));

@@ -20,14 +20,14 @@ type FormerOwners = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
 /// Returns the owners of all partitions, as `partitions * width` node indices.
 pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &FormerOwners) -> Vec<u32> {
-    previous.and_then(|previous| rebalance(layout, previous, leftovers)).unwrap_or_else(|| assign_fresh(layout))
+    previous.and_then(|previous| rebalance(layout, previous, leftovers)).unwrap_or_else(|| assign_from_scratch(layout))
 }
 
 /// Assigns all partitions from scratch, greedily and one partition at a time.
 ///
 /// A zone or node is chosen first if it needs every remaining partition to reach its quota. So every quota is met at
 /// the end, without backtracking.
-fn assign_fresh(layout: &Layout) -> Vec<u32> {
+fn assign_from_scratch(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
     let mut left = quotas.clone();

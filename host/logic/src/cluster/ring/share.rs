@@ -92,9 +92,9 @@ impl Layout {
         };
         let mut names: BTreeMap<&str, u32> = BTreeMap::new();
         for (member, node) in sorted.iter().zip(0u32..) {
-            let fresh = layout.zones.len() as u32;
-            let zone = if member.zone.is_empty() { fresh } else { *names.entry(member.zone).or_insert(fresh) };
-            if zone == fresh {
+            let new_zone = layout.zones.len() as u32;
+            let zone = if member.zone.is_empty() { new_zone } else { *names.entry(member.zone).or_insert(new_zone) };
+            if zone == new_zone {
                 layout.zones.push(Vec::new());
             }
             layout.zones[zone as usize].push(node);

@@ -117,11 +117,11 @@ fn saved(name: &str, lacking: Option<&str>) -> BackupChange {
 #[test]
 fn a_backup_that_lacks_a_keyspace_is_a_failure_of_its_schedule_and_no_good_backup() {
     let mut state = State { level: BACKUP_DETAILS_LEVEL, ..formed() };
-    for change in [schedule("offsite", DAILY), saved("whole", None), saved("partial", Some("it lacks orders"))] {
+    for change in [schedule("offsite", DAILY), saved("complete", None), saved("partial", Some("it lacks orders"))] {
         apply(&mut state, change).unwrap();
     }
     assert_eq!(state.backups.schedules["offsite"].failure.as_deref(), Some("it lacks orders"));
-    assert_eq!(state.backups.last.as_ref().unwrap().name, "whole");
+    assert_eq!(state.backups.last.as_ref().unwrap().name, "complete");
     apply(&mut state, BackupChange::RemoveSchedule { target: "offsite".into() }).unwrap();
     assert!(state.backup_details.schedules.is_empty(), "a new schedule may begin a new repository");
 }

@@ -26,7 +26,7 @@ fn a_store_that_has_lost_everything_gets_a_new_incarnation_and_fences_the_old_ep
         state.apply(&begin(1, 12, RebuildScope::Everything)).unwrap();
         assert_eq!((state.epoch.0, state.members[&NodeId(1)].incarnation), (epoch.0 + 2, Incarnation(2)));
     }
-    assert!(state.partitions().all(|partition| !state.is_whole(NodeId(1), partition)));
+    assert!(state.partitions().all(|partition| !state.is_complete(NodeId(1), partition)));
     check_refusal("the damaged process", &state, &open(1, 11), Why::Superseded);
     check_refusal("another store", &state, &fetched(1, 11, &[0]), Why::Order("none of these"));
 }

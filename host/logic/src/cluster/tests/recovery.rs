@@ -68,7 +68,7 @@ fn surviving_owners_keep_their_keyspaces_and_merge_them_without_a_loss() {
         survivors.retain(|owner| state.has_living(*owner));
         assert!(state.owners_of(partition, id).old.starts_with(&survivors));
         assert_eq!(state.losses.include((id, partition)), survivors.is_empty());
-        assert_eq!(state.whole_owners(partition, id).count(), 0);
+        assert_eq!(state.complete_owners(partition, id).count(), 0);
     }
     let losses = state.losses.clone();
     for node in [2, 5].map(NodeId) {
@@ -123,7 +123,7 @@ fn an_operator_who_sets_the_copies_ends_their_return() {
 
 #[test]
 fn the_last_region_gets_its_copies_back_and_then_a_second_region() {
-    check_refusal("a witness has no data", &two_regions(6), &recover(&[7]), Why::Invalid("owns any data"));
+    check_refusal("a witness region has no data", &two_regions(6), &recover(&[7]), Why::Invalid("owns any data"));
     let mut state = recovered(two_regions(6), &[5]);
     assert_eq!((state.regions.list.len(), state.regions.copies, copies(&state, SECOND)), (1, 1, (1, 1, 1)));
     assert_eq!(Vec::from_iter(state.losses.open.keys()), [&DEFAULT_ID], "it was only in eu");

@@ -52,7 +52,7 @@ fn without_regions() -> State {
     state
 }
 
-/// The regions `eu` (1 to 3) and `us` (4 to 6), the witness 7, and the keyspace `carts` with `n` owners.
+/// The regions `eu` (1 to 3) and `us` (4 to 6), the witness region of node 7, and the keyspace `carts` with `n` owners.
 pub(super) fn two_regions(n: u8) -> State {
     let mut state = without_regions();
     apply(&mut state, &[add("eu", &[]), add("us", &[4, 5, 6]), add_as("tie", &[7], true, None)]);

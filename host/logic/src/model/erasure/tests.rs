@@ -32,7 +32,7 @@ fn values(versions: &[Version]) -> Vec<&[u8]> {
 }
 
 #[test]
-fn a_put_after_a_delete_starts_afresh() {
+fn a_put_after_a_delete_starts_from_nothing() {
     assert_eq!(values(&stored([write(1, Some("9")), write(2, None), write(3, Some("3"))])), [b"3"]);
 }
 

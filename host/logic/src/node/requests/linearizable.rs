@@ -148,8 +148,8 @@ impl Node {
             false => self.view.is_reachable(*owner) && !tried.contains(owner),
         };
         let ranking = self.view.rank(step.now.mono_us, owners.iter().copied(), Work::Propose);
-        let is_whole = |owner: &NodeId| !self.view.state.rebuilds.doubts(*owner, partition);
-        owners.iter().copied().filter(is_fit).filter(is_whole).find(|owner| !ranking.is_slow(*owner, majority))
+        let is_complete = |owner: &NodeId| !self.view.state.rebuilds.doubts(*owner, partition);
+        owners.iter().copied().filter(is_fit).filter(is_complete).find(|owner| !ranking.is_slow(*owner, majority))
     }
 
     /// How long to wait for `proposer`, in microseconds.

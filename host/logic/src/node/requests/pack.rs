@@ -130,7 +130,7 @@ impl Node {
         // A comparison with a stalled disk on either side would not end.
         let can_compare = |owner: &NodeId| {
             self.view.is_linked(*owner)
-                && self.view.state.is_whole(*owner, partition)
+                && self.view.state.is_complete(*owner, partition)
                 && ![self.view.me, *owner].iter().any(|side| self.view.misses_writes(*side, place))
         };
         let reachable: Vec<NodeId> = progress.open.iter().copied().filter(can_compare).collect();

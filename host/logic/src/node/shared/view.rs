@@ -4,7 +4,7 @@ use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::cluster::{Duty, Keyspace, NodeStatus, Owners, State, WITNESS_WAIT_MS};
+use crate::cluster::{Duty, KEEPER_WAIT_MS, Keyspace, NodeStatus, Owners, State};
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -89,10 +89,10 @@ impl NodeView {
         }
     }
 
-    /// A neighbor links only with a process whose disk it has accepted. The wait lets all other witnesses answer.
+    /// A neighbor links only with a process whose disk it has accepted. The wait lets all other mark keepers answer.
     fn is_cut_off(&self) -> bool {
         let regions = &self.state.regions;
-        let has_waited = self.started_us.is_some_and(|at_us| self.step_us >= at_us + WITNESS_WAIT_MS * 1_000);
+        let has_waited = self.started_us.is_some_and(|at_us| self.step_us >= at_us + KEEPER_WAIT_MS * 1_000);
         let mut neighbors = regions.members_of(regions.of(self.me)).filter(|node| self.state.has_living(*node));
         has_waited && neighbors.any(|node| self.is_linked(node))
     }

@@ -4,7 +4,7 @@
 //! stay in memory, and the disk holds only an upper bound for them. So a prepare needs no fsync of its own.
 //!
 //! A repair may store a version that this owner has promised not to accept. That is safe for writes, but a read must
-//! not count it as a vote. The owner therefore reports its *doubt*: the ballot up to which its record is no vote.
+//! not count it as a vote. The owner therefore reports its *unvoted ballot*, up to which its record is no vote.
 //! `docs/design/linearizable.md` has the reasoning.
 
 mod promises;
@@ -47,8 +47,8 @@ pub(crate) struct VoteRecipient {
 struct PendingQuery {
     recipient: VoteRecipient,
     hash: KeyHash,
-    /// The owner's doubt about the key when the request arrived.
-    doubt: Hlc,
+    /// The owner's unvoted ballot for the key when the request arrived.
+    unvoted: Hlc,
 }
 
 /// A prepare whose promise is made, but whose answer must wait for the disk.
@@ -238,7 +238,7 @@ impl Acceptor {
     pub(crate) fn note_write(&mut self, view: &NodeView, job: JobId, key: &Key, ballot: Hlc, is_repair: bool) {
         let hash = KeyHash::of(key, view);
         if is_repair && ballot < self.promises.ballot(hash) {
-            self.promises.add_doubt(hash, ballot, view.state.epoch);
+            self.promises.add_unvoted(hash, ballot, view.state.epoch);
         }
         self.writes.insert(job, UnsyncedWrite { hash, proposal: None });
         self.ballots.insert((hash, job), ballot);
@@ -249,7 +249,7 @@ impl Acceptor {
         if view.keyspace(key.keyspace).is_ok_and(Keyspace::is_linearizable) {
             let promises = &mut self.promises;
             let hash = KeyHash::of(key, view);
-            promises.add_doubt(hash, promises.ballot(hash), view.state.epoch);
+            promises.add_unvoted(hash, promises.ballot(hash), view.state.epoch);
         }
     }
 
@@ -264,7 +264,7 @@ impl Acceptor {
         let ballot = self.ballots.remove(&(hash, job)).unwrap_or_default();
         if *outcome == WriteOutcome::Refused(Refused::Store) {
             // After a store error the version may be readable, although a power cut could still take it back.
-            self.promises.add_doubt(hash, ballot, cx.view.state.epoch);
+            self.promises.add_unvoted(hash, ballot, cx.view.state.epoch);
         }
         let of_key = self.prepares.range((hash, JobId(0))..=(hash, JobId(u64::MAX)));
         self.resume_prepares(cx, of_key.map(|(at, _)| *at).collect());
@@ -293,9 +293,9 @@ impl Acceptor {
         let promises = &self.promises;
         let watermark = view.state.watermark(hash.partition).epoch;
         // A missing record is no vote while another round may be running. That round may have read a value that GC has
-        // since purged. A doubt of 1 is below all real ballots, so it affects only a missing record.
+        // since purged. An unvoted ballot of 1 is below all real ballots, so it affects only a missing record.
         let of_absence = Hlc(promises.is_contested(hash, watermark).into());
-        PendingQuery { recipient, hash, doubt: promises.doubt(hash, watermark).max(of_absence) }
+        PendingQuery { recipient, hash, unvoted: promises.unvoted(hash, watermark).max(of_absence) }
     }
 
     fn read_for(&mut self, cx: &mut NodeContext<'_>, query: PendingQuery, key: Key, want: Want) {
@@ -312,7 +312,7 @@ impl Acceptor {
         job: JobId,
         outcome: ReadOutcome,
     ) -> Option<(VoteRecipient, Vote)> {
-        let Some(PendingQuery { recipient, hash, doubt }) = self.reads.remove(&job) else { return impossible() };
+        let Some(PendingQuery { recipient, hash, unvoted }) = self.reads.remove(&job) else { return impossible() };
         let (digest, version) = match outcome {
             ReadOutcome::Record(record) => (record.digest(), record.into_versions().pop()),
             ReadOutcome::Digest(digest) => (digest, None),
@@ -321,8 +321,8 @@ impl Acceptor {
         };
         // The read may have seen a write that began meanwhile. Such a write is no vote before its fsync has ended.
         let (watermark, purged) = purged_of(view, gc, hash.partition);
-        let doubt = doubt.max(self.promises.doubt(hash, watermark)).max(self.highest_unsynced(hash));
-        Some((recipient, Vote::Report(Box::new(Report { version, digest, doubt, purged }))))
+        let unvoted = unvoted.max(self.promises.unvoted(hash, watermark)).max(self.highest_unsynced(hash));
+        Some((recipient, Vote::Report(Box::new(Report { version, digest, unvoted, purged }))))
     }
 
     /// Whether this node knows the bound of the promises that it made before it restarted. If not, starts to load it.

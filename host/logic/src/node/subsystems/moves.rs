@@ -53,10 +53,10 @@ impl MoveProgress {
 struct Incoming {
     progress: MoveProgress,
     /// The old owners from which this node has fetched the partition during the current ring change, each with whether
-    /// it was whole.
+    /// it was complete.
     compared: BTreeMap<NodeId, bool>,
-    /// Whether the owner of the running comparison was whole when that began.
-    is_source_whole: bool,
+    /// Whether the owner of the running comparison was complete when that began.
+    is_source_complete: bool,
     /// How far the copy has come that precedes the first comparison. `None` once it has ended, and if this node may
     /// have had most of the records before.
     copy: Option<CopyCursor>,
@@ -443,7 +443,7 @@ impl Subsystem for Moves {
                 let copy = self.has_nothing_of(partition).then(CopyCursor::default);
                 self.incoming.insert(
                     partition,
-                    Incoming { progress, compared, is_source_whole: false, copy, revival: Revival::default() },
+                    Incoming { progress, compared, is_source_complete: false, copy, revival: Revival::default() },
                 );
             }
         }

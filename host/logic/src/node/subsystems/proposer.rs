@@ -94,10 +94,10 @@ enum RoundStage {
         until: MonoUs,
     },
     Prepare,
-    /// The requests are being applied. `is_fresh` is false if the round has skipped its prepare.
+    /// The requests are being applied. `has_prepared` is false if the round has skipped its prepare.
     Decide {
         promise: CachedPromise,
-        is_fresh: bool,
+        has_prepared: bool,
     },
     Accept {
         decision: Decision,
@@ -396,7 +396,7 @@ impl Proposer {
         neighbors: &mut ProposerNeighbors<'_>,
         mut round: Box<Round>,
         promise: CachedPromise,
-        is_fresh: bool,
+        has_prepared: bool,
     ) {
         round.requests.retain(|tag| neighbors.ops.contains(tag));
         let commands: Vec<Command> =
@@ -423,7 +423,7 @@ impl Proposer {
         let key = round.key.clone();
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
-        let tag = self.enter_step(cx, round, RoundStage::Decide { promise, is_fresh });
+        let tag = self.enter_step(cx, round, RoundStage::Decide { promise, has_prepared });
         match plugin {
             Some(plugin) if needs_plugin => {
                 let job = cx.new_job(JobFor::Own(tag));
@@ -449,10 +449,11 @@ impl Proposer {
         decision: Decision,
     ) {
         let Some(mut round) = self.running.remove(&tag) else { return };
-        let RoundStage::Decide { promise, is_fresh } = core::mem::replace(&mut round.stage, RoundStage::Prepare) else {
+        let RoundStage::Decide { promise, has_prepared } = core::mem::replace(&mut round.stage, RoundStage::Prepare)
+        else {
             return impossible();
         };
-        if !decision.is_change && !is_fresh {
+        if !decision.is_change && !has_prepared {
             // The version that this node knows may be outdated. A prepare checks that without an fsync.
             return self.prepare_again(cx, neighbors, round);
         }

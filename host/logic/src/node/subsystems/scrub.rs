@@ -70,7 +70,7 @@ pub struct ScrubStats {
     /// The number of damaged records that this node can't serve yet. The repair of each record waits for responses from
     /// the other owners, or for in-flight writes to reach them.
     pub waiting: u64,
-    /// Whether a damaged record has no whole copy, while other owners are rebuilt. Only a rebuild of this node can
+    /// Whether a damaged record has no intact copy, while other owners are rebuilt. Only a rebuild of this node can
     /// repair it.
     pub needs_rebuild: bool,
 }

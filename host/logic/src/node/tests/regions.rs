@@ -47,7 +47,7 @@ fn a_write_that_only_restarted_owners_get_names_their_restart() {
     }
 }
 
-/// The regions `eu` and `us`, which both have the keyspace `LWW`, and the witness 7.
+/// The regions `eu` and `us`, which both have the keyspace `LWW`, and the witness region of node 7.
 fn two_regions() -> State {
     let mut state = State { level: LEVEL, ..formed(3, (3, 2, 2)) };
     state.members = formed(7, (3, 2, 2)).members;

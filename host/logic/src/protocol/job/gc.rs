@@ -46,7 +46,7 @@ pub struct Purge {
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
     /// Whether the purge must scan all records of the partition. Set if the indexes of tombstones and of expiring
     /// values may be incomplete.
-    pub whole: bool,
+    pub scans_all: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,
 }

@@ -61,9 +61,9 @@ pub struct Report {
     pub version: Option<Version>,
     /// The digest of the record. Zero if the key has no record.
     pub digest: u64,
-    /// A version up to this ballot may have reached the owner by repair, against one of its promises. Such a version
+    /// The unvoted ballot. A version up to it may have reached the owner by repair, against one of its promises, and
     /// does not count as accepted. Zero: the stored version counts, and so does its absence.
-    pub doubt: Hlc,
+    pub unvoted: Hlc,
     pub purged: Purged,
 }
 

@@ -22,8 +22,8 @@ fn write(disk: &Disk, name: &str, (epoch, timestamp): (u64, u64), value: Option<
 }
 
 /// Purges all tombstones that are no newer than `watermark`. Returns the number of removed records.
-fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
-    purge_with(disk, (watermark, None), whole, FakeResolver::Work)
+fn purge(disk: &Disk, watermark: Watermark, scans_all: bool) -> u64 {
+    purge_with(disk, (watermark, None), scans_all, FakeResolver::Work)
 }
 
 /// Runs tombstone GC on all partitions, and returns the number of removed records. Also purges values that expired by
@@ -35,7 +35,7 @@ fn purge_to(disk: &Disk, watermark: Watermark, (expired_ms, causal): (u64, u64))
 fn purge_with(
     disk: &Disk,
     (watermark, horizon): (Watermark, Option<Horizon>),
-    whole: bool,
+    scans_all: bool,
     resolver: FakeResolver,
 ) -> u64 {
     let state = formed(1, (1, 1, 1));
@@ -45,7 +45,7 @@ fn purge_with(
     all.map(|partition| {
         let (mut after, mut all) = (Bytes::new(), 0);
         loop {
-            let purge = Purge { partition, watermark, horizon, rules: rules.clone(), whole, after };
+            let purge = Purge { partition, watermark, horizon, rules: rules.clone(), scans_all, after };
             match work(disk.ports(&resolver), &GcWork::Purge(purge)) {
                 GcOutcome::Purged { removed, next: None } => return all + removed,
                 GcOutcome::Purged { removed, next: Some(next) } => (all, after) = (all + removed, next),

@@ -130,26 +130,26 @@ fn a_damaged_record_that_no_other_owner_has_is_deleted_and_writable() {
 
 #[test]
 fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
-    let (disk, whole) = (filled(), filled());
+    let (disk, intact) = (filled(), filled());
     let lost = key("key 77").engine_key(PARTITION_BITS);
-    let good = whole.record(&key("key 77")).versions()[0].clone();
+    let good = intact.record(&key("key 77")).versions()[0].clone();
     let place = key("key 77").place(PARTITION_BITS);
     // Repeat a write to load the record's metadata into the cache. Then delete the record directly from the store.
     let again = [job(&key("key 77"), good).into_repair()];
     assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).0, [WriteOutcome::Stored]);
     disk.apply(vec![Change::Delete { table: Table::Records, key: lost.into() }], Durability::Sync).unwrap();
-    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&whole, place.partition), "the loss is silent");
+    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&intact, place.partition), "the loss is silent");
     let found = scrub_all(&disk);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].0, place);
     assert!(found[0].1.differed && found[0].1.damaged.is_empty());
     assert_ne!(
         kept_digests(&disk, place.partition),
-        kept_digests(&whole, place.partition),
+        kept_digests(&intact, place.partition),
         "anti-entropy can detect the loss"
     );
     assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).1.written, 1, "the repair is written");
-    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&whole, place.partition));
+    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&intact, place.partition));
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
 }

@@ -18,7 +18,7 @@ pub(super) struct RangeScan<'a> {
     pub(super) range: &'a Range,
     pub(super) nonce: u64,
     /// If true, a damaged record fails the scan. Otherwise the record is skipped.
-    pub(super) whole: bool,
+    pub(super) must_be_intact: bool,
     /// Takes the key of a damaged record.
     pub(super) damaged: &'a Cell<Option<Key>>,
 }
@@ -93,7 +93,7 @@ impl RangeScan<'_> {
             let (slice, print) = print(self.nonce, engine_key, &record);
             visit(HashedRecord { engine_key, bytes: engine_key.len() + value.len(), slice, print, record })
         })?;
-        if damaged && self.whole { Err(StoreError::Corrupt("a record is damaged".into())) } else { Ok(()) }
+        if damaged && self.must_be_intact { Err(StoreError::Corrupt("a record is damaged".into())) } else { Ok(()) }
     }
 
     fn is_of_age(self, record: &Record) -> bool {

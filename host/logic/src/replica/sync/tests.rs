@@ -63,7 +63,7 @@ fn answer(disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> Syn
         SyncAsk::Root { plugin: theirs, .. } if theirs != plugin_hash => return SyncAnswer::Drift,
         SyncAsk::Root { range, root, .. } => (Work::Digests(range), root),
         SyncAsk::Sketches { range, nonce, sketches } => (Work::List { range, nonce, sketches }, 0),
-        SyncAsk::Pull { range, buckets, after } => (Work::Page { range, buckets, after, whole: false }, 0),
+        SyncAsk::Pull { range, buckets, after } => (Work::Page { range, buckets, after, must_be_intact: false }, 0),
         SyncAsk::Repair { range, nonce, records, wants, after } => {
             let sent = records.iter().map(|(key, record)| (key.clone(), record.digest())).collect();
             merge(disk, records);

@@ -19,7 +19,7 @@ use core::ops::ControlFlow;
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     let damaged = &Cell::new(None);
-    let scan = |range, nonce, whole| RangeScan { ports, range, nonce, whole, damaged };
+    let scan = |range, nonce, must_be_intact| RangeScan { ports, range, nonce, must_be_intact, damaged };
     // During a partition move, the new owner must be able to distinguish damaged records from absent records.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
@@ -32,7 +32,9 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
         Work::Fetch { range, nonce, sent, wants, after } => {
             fetch(scan(range, *nonce, moves(range)), sent, wants, after, bytes_max)
         }
-        Work::Page { range, buckets, after, whole } => page(scan(range, 0, *whole), buckets, after, bytes_max),
+        Work::Page { range, buckets, after, must_be_intact } => {
+            page(scan(range, 0, *must_be_intact), buckets, after, bytes_max)
+        }
     };
     done.unwrap_or_else(|_| damaged.take().map_or(Found::Failed, Found::Damaged))
 }

@@ -199,12 +199,12 @@ impl AdapterChain {
     }
 
     fn unpack_call(&self, rows: &mut Rows) -> Result<Vec<Unpacked>, StoreError> {
-        let mut outcomes = vec![Unpacked::Whole; rows.len()];
+        let mut outcomes = vec![Unpacked::Intact; rows.len()];
         for adapter in self.0.iter().rev() {
             let found = adapter.unpack(rows).map_err(failed)?;
             // Keep each value's first failure. Later adapters still process that value, but their results mean nothing.
             for (outcome, found) in outcomes.iter_mut().zip(found) {
-                *outcome = if *outcome == Unpacked::Whole { found } else { *outcome };
+                *outcome = if *outcome == Unpacked::Intact { found } else { *outcome };
             }
         }
         Ok(outcomes)
@@ -335,7 +335,7 @@ impl<'a> StoredParts<'a> {
         let mut whole = true;
         for (part, outcome) in unpacked.take(self.parts.len()) {
             value.extend_from_slice(part);
-            whole &= outcome == Unpacked::Whole;
+            whole &= outcome == Unpacked::Intact;
         }
         (whole && value.len() == self.bytes).then_some(value)
     }

@@ -90,12 +90,12 @@ impl Adapt for Mask {
             outcomes.push(match (*mask == self.mask, checksum(name) ^ checksum(&value) == *check) {
                 (false, _) => Unpacked::Foreign,
                 (true, false) => Unpacked::Damaged,
-                (true, true) => Unpacked::Whole,
+                (true, true) => Unpacked::Intact,
             });
             if self.fault.load(Relaxed) == LENGTHENS {
                 value.push(0);
             }
-            if outcomes.last() == Some(&Unpacked::Whole) { value } else { Vec::new() }
+            if outcomes.last() == Some(&Unpacked::Intact) { value } else { Vec::new() }
         })?;
         Ok(outcomes)
     }

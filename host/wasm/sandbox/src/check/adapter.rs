@@ -79,7 +79,7 @@ fn try_values(
     order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;
     for ((i, outcome), found) in order().zip(outcomes).zip(page.iter()) {
-        let is_whole = outcome == Unpacked::Whole;
+        let is_whole = outcome == Unpacked::Intact;
         let is_given = is_whole && found == values[i];
         if !is_whole && !found.is_empty() {
             return Err((Law::Answer, format!("value {i} is {outcome:?}, but comes with {} bytes", found.len())));

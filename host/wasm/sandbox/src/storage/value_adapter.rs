@@ -312,7 +312,7 @@ impl Adapt for ValueAdapter {
 
 fn outcome(outcome: wit::Outcome) -> Unpacked {
     match outcome {
-        wit::Outcome::Whole => Unpacked::Whole,
+        wit::Outcome::Whole => Unpacked::Intact,
         wit::Outcome::Damaged => Unpacked::Damaged,
         wit::Outcome::Foreign => Unpacked::Foreign,
     }

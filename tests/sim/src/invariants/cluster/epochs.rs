@@ -49,7 +49,7 @@ impl Invariant for Epochs {
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         let epoch = sim.machine(node).state.epoch;
         for effect in effects {
-            let Some((key, version, fresh)) = write_of(effect) else { continue };
+            let Some((key, version, is_new)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
             // Remember the epoch in which this write began. Do so only once the write has a dot, because a timestamp
             // alone does not identify it.
@@ -57,7 +57,7 @@ impl Invariant for Epochs {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }
             let began_in = self.began_in.get(&attempt).copied().unwrap_or(version.epoch);
-            if matches!(effect, Effect::Disk(Job::Write(_))) && fresh && began_in.0 + 1 < epoch.0 {
+            if matches!(effect, Effect::Disk(Job::Write(_))) && is_new && began_in.0 + 1 < epoch.0 {
                 return Err(format!("{node} in {epoch} takes {:?} of {began_in}", version.dot));
             }
         }

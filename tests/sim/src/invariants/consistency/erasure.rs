@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_after_a_delete_starts_afresh() {
+    fn a_put_after_a_delete_starts_from_nothing() {
         let (low, high) = low_and_high();
         let writes = [
             event(Action::Write(Some(high)), 10, 20),

@@ -76,7 +76,7 @@ impl Order {
         let state = &sim.machine(node).state;
         let owners = state.owners_of(key.place(state.partition_bits).partition, key.keyspace);
         let is_moving = owners.next.is_some();
-        let fresh = || Attempt {
+        let new_attempt = || Attempt {
             number,
             written,
             epoch,
@@ -85,9 +85,9 @@ impl Order {
             holders: BTreeSet::new(),
             regions: BTreeSet::new(),
         };
-        let attempt = self.attempts.entry(write).or_insert_with(fresh);
+        let attempt = self.attempts.entry(write).or_insert_with(new_attempt);
         if attempt.written != written {
-            let before = std::mem::replace(attempt, fresh());
+            let before = std::mem::replace(attempt, new_attempt());
             let is_ordered = before.epoch == epoch && !before.is_moving && !is_moving && is_majority(sim, &before);
             if !sim.excuses(Excuse::NewTimestamp, !is_ordered) {
                 return Err(format!(

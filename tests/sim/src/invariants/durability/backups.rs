@@ -150,9 +150,9 @@ fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> ShownValues {
     let mut values: Vec<Bytes> = living.iter().filter_map(|version| version.value.clone()).collect();
     if plan.is_typed() && !values.is_empty() {
         let plugin = if plan.workload == Workload::Additions { SET_PLUGIN } else { COUNTER_PLUGIN };
-        let States { whole, straddling } = States::of(&lineage::living_states(versions, wall_ms));
+        let States { intact, straddling } = States::of(&lineage::living_states(versions, wall_ms));
         let trimmed = straddling.iter().map(|(state, cutoff)| types::drop_before(state, *cutoff));
-        let states: Result<Vec<Bytes>, _> = whole.into_iter().map(Ok).chain(trimmed).collect();
+        let states: Result<Vec<Bytes>, _> = intact.into_iter().map(Ok).chain(trimmed).collect();
         // No client writes zero, so a malformed state is reported.
         values = vec![states.and_then(|states| types::view(plugin, &states)).unwrap_or(Bytes::from_static(&[0; 8]))];
     }

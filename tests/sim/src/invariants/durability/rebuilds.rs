@@ -1,4 +1,4 @@
-//! Checks that the cluster reports no loss of data while a write quorum has always had a whole owner.
+//! Checks that the cluster reports no loss of data while a write quorum has always had a complete owner.
 //!
 //! `moves` checks that each rebuild ends. The invariants of the history check that a rebuilt node misleads no client.
 

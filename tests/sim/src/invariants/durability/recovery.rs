@@ -47,7 +47,7 @@ impl Kept {
         }
         for home in state.regions.homes() {
             let owners = state.owners_in(partition, key.keyspace, home);
-            let lacks = |owner: &&NodeId| state.is_whole(**owner, partition) && !self.is_on(sim, **owner);
+            let lacks = |owner: &&NodeId| state.is_complete(**owner, partition) && !self.is_on(sim, **owner);
             let lacking = Vec::from_iter(owners.read.iter().filter(lacks));
             if lacking.len() >= owners.r.into() && usize::from(owners.r + owners.w[0]) > owners.read.len() {
                 return Err(format!("the read quorum {lacking:?} of {key:?} lacks {self:?}"));

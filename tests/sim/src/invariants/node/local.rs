@@ -3,7 +3,7 @@
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::MS;
 use crate::sim_state::{Phase, SimState};
-use mks_logic::cluster::WITNESS_WAIT_MS;
+use mks_logic::cluster::KEEPER_WAIT_MS;
 use mks_logic::model::id::{NodeId, RegionId};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::reach::Reach;
@@ -24,7 +24,7 @@ impl LocalService {
     fn is_fit(&self, sim: &SimState, region: RegionId, began_us: u64) -> bool {
         let is_admitted = |id: &NodeId| sim.machine(*id).node.as_ref().is_some_and(|node| node.incarnation().0 != 0);
         let has_run = |id, us: u64| self.processes.get(&id).is_some_and(|(_, since_us)| since_us + us < began_us);
-        let waits = |id: &NodeId| !is_admitted(id) && !has_run(*id, WITNESS_WAIT_MS * MS + RESTART_US);
+        let waits = |id: &NodeId| !is_admitted(id) && !has_run(*id, KEEPER_WAIT_MS * MS + RESTART_US);
         sim.plan.machines_in(region).all(|id| has_run(id, RESTART_US))
             && sim.plan.machines_in(region).filter(waits).count() <= 1
     }

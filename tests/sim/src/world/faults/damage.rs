@@ -104,8 +104,8 @@ impl World {
         is_finished
     }
 
-    /// Injects the bugs in which a rebuilt node does not know of its own doubt.
-    pub(crate) fn ignore_doubt(&self, id: NodeId, state: &mut Arc<State>) {
+    /// Injects the bugs in which a rebuilt node does not know that it is in doubt.
+    pub(crate) fn ignore_being_in_doubt(&self, id: NodeId, state: &mut Arc<State>) {
         if matches!(self.sim.plan.mutation, Some(Mutation::RebuiltReadsEarly | Mutation::RebuiltVotesEarly)) {
             Arc::make_mut(state).rebuilds.latest.remove(&id);
         }

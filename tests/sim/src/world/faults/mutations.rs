@@ -22,7 +22,7 @@ impl World {
     /// Applies the deliberate bugs that change the input of a plugin call.
     pub(crate) fn mutate_plugin_input(&self, job: &mut PluginJob) {
         match (&mut job.input, self.sim.plan.mutation) {
-            (PluginInput::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.whole.truncate(1),
+            (PluginInput::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.intact.truncate(1),
             (PluginInput::Merge(siblings), Some(Mutation::MergeOne)) => siblings.values.truncate(1),
             _ => {}
         }

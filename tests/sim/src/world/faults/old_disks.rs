@@ -1,13 +1,13 @@
 //! Copies a machine's disk, and later starts a process on that copy: in place of the node, or as a clone beside it.
 //!
 //! The process asks every peer that it can reach, as a real node does before it starts. Some are far away. Without
-//! a witness among them no store can tell, so the simulator then leaves the copy off.
+//! a mark keeper among them no store can tell, so the simulator then leaves the copy off.
 
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
 use crate::rng::Rng;
 use crate::world::World;
-use mks_logic::cluster::{DiskMark, WITNESS_WAIT_MS};
+use mks_logic::cluster::{DiskMark, KEEPER_WAIT_MS};
 use mks_logic::model::id::NodeId;
 
 /// The round trip of the longest supported link, and how many of them a first call takes.
@@ -18,7 +18,7 @@ impl World {
     /// Lets `by` remember the disk mark in a frame of `from`.
     pub(crate) fn observe_mark(&mut self, from: NodeId, by: NodeId, mark: DiskMark) {
         let Machine { state, marks, .. } = self.machine(by);
-        marks.witness.observe(state, from, mark);
+        marks.keeper.observe(state, from, mark);
         if state.members.get(&from).is_some_and(|member| member.boot_id == mark.boot_id) {
             // A frame with a later mark may have overtaken this one.
             let heard = marks.heard.entry(from).or_default();
@@ -31,8 +31,8 @@ impl World {
         let Machine { boot_id, disk, marks, .. } = self.machine(id);
         marks.history = marks.history.next(id.0.into(), *boot_id, disk.fsyncs());
         let history = &self.sim.machine(id).marks.history;
-        if let Some(peer) = self.sim.machines.iter().find(|peer| peer.marks.witness.is_old_copy(id, history)) {
-            self.violate("witnesses", format!("{} refuses the true disk of {id}", peer.id));
+        if let Some(peer) = self.sim.machines.iter().find(|peer| peer.marks.keeper.is_old_copy(id, history)) {
+            self.violate("mark-keepers", format!("{} refuses the true disk of {id}", peer.id));
         }
     }
 
@@ -48,22 +48,25 @@ impl World {
             self.crash(id, false, lasts);
         }
         let shown = history.next(id.0.into(), number.into(), copy.fsyncs());
-        let is_hasty = self.sim.plan.mutation == Some(Mutation::SlowWitnessSkipped);
-        let wait_ms = if is_hasty { 700 } else { WITNESS_WAIT_MS };
-        let mut has_witness = false;
+        let is_hasty = self.sim.plan.mutation == Some(Mutation::SlowKeeperSkipped);
+        let wait_ms = if is_hasty { 700 } else { KEEPER_WAIT_MS };
+        let mut has_keeper = false;
         let mut is_refused = false;
         for peer in self.reachable_peers(id) {
             let Machine { state, marks, .. } = self.sim.machine(peer);
-            // A witness forgets a node that has left. The epoch log refuses every directory of such a node.
+            // A mark keeper forgets a node that has left. The epoch log refuses every directory of such a node.
             if !state.members.contains_key(&id) {
                 continue;
             }
-            has_witness |= marks.heard.get(&id).is_some_and(|fsyncs| *fsyncs > copy.fsyncs());
+            has_keeper |= marks.heard.get(&id).is_some_and(|fsyncs| *fsyncs > copy.fsyncs());
             let round_trip_ms = Rng::new(self.sim.plan.seed ^ number, peer.0).below(ROUND_TRIP_MS_MAX + 1);
-            is_refused |= FIRST_CALL_ROUND_TRIPS * round_trip_ms <= wait_ms && marks.witness.is_old_copy(id, &shown);
+            is_refused |= FIRST_CALL_ROUND_TRIPS * round_trip_ms <= wait_ms && marks.keeper.is_old_copy(id, &shown);
         }
-        if has_witness != is_refused {
-            self.violate("witnesses", format!("a copy of {id} has a witness: {has_witness}, is refused: {is_refused}"));
+        if has_keeper != is_refused {
+            self.violate(
+                "mark-keepers",
+                format!("a copy of {id} has a keeper: {has_keeper}, is refused: {is_refused}"),
+            );
         }
         if is_refused && !is_clone && self.sim.plan.mutation == Some(Mutation::OldDiskServes) {
             self.machine(id).disk.roll_back_to(&copy);

@@ -52,13 +52,13 @@ impl World {
         };
         let hybrid = *loaded.insert(*bound);
         let mutation = self.sim.plan.mutation;
-        if matches!(mutation, Some(Mutation::PromisesForgotten | Mutation::NoDoubtAfterRestart)) {
+        if matches!(mutation, Some(Mutation::PromisesForgotten | Mutation::NoUnvotedBallotAfterRestart)) {
             *bound = Hlc::ZERO;
         }
-        // This bug must lose only the doubt, so the simulator keeps the node's promises. It moves the node's clock
-        // above them here, and refuses lower ballots of other nodes in `mutate_paxos`.
+        // This bug must lose only the unvoted ballots, so the simulator keeps the node's promises. It moves the
+        // node's clock above them here, and refuses lower ballots of other nodes in `mutate_paxos`.
         let peer = self.sim.machine(id).state.members.keys().copied().find(|peer| *peer != id);
-        if let (Some(Mutation::NoDoubtAfterRestart), Some(from)) = (mutation, peer) {
+        if let (Some(Mutation::NoUnvotedBallotAfterRestart), Some(from)) = (mutation, peer) {
             let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
             self.schedule_local(
                 id,
@@ -85,7 +85,7 @@ impl World {
             (Mutation::RoundClockUnchecked, Message::Voted { vote: Vote::Report(report), .. }) => {
                 report.purged.expired_ms = self.sim.machine(to).now(self.sim.now_us).wall_ms;
             }
-            (Mutation::NoDoubtAfterMove, Message::Synced { promised, .. }) => {
+            (Mutation::NoUnvotedBallotAfterMove, Message::Synced { promised, .. }) => {
                 _ = self.bugs.inherited.insert((to, *promised))
             }
             (Mutation::OneMajority, Message::Paxos { tag, key, .. }) => {
@@ -104,7 +104,7 @@ impl World {
             ) if self.bugs.keys.contains_key(&(to, *tag)) => {
                 *vote = Vote::Accepted { promised_next: false };
             }
-            (Mutation::NoDoubtAfterRestart, Message::Paxos { tag, ask, .. }) => {
+            (Mutation::NoUnvotedBallotAfterRestart, Message::Paxos { tag, ask, .. }) => {
                 let ballot = match ask {
                     PaxosAsk::Peek(_) => return true,
                     PaxosAsk::Prepare { ballot } => *ballot,
@@ -124,9 +124,9 @@ impl World {
                 }
             }
             (_, Message::Voted { vote: Vote::Report(report), .. })
-                if self.ignores_doubt(mutation, from, report.doubt) =>
+                if self.ignores_unvoted(mutation, from, report.unvoted) =>
             {
-                report.doubt = Hlc::ZERO;
+                report.unvoted = Hlc::ZERO;
             }
             _ => {}
         }
@@ -166,10 +166,10 @@ impl World {
         self.send(owner, coordinator, Frame::Message(Box::new(Message::Voted { tag, vote })));
     }
 
-    fn ignores_doubt(&self, mutation: Mutation, owner: NodeId, doubt: Hlc) -> bool {
+    fn ignores_unvoted(&self, mutation: Mutation, owner: NodeId, unvoted: Hlc) -> bool {
         match mutation {
-            Mutation::NoDoubt => true,
-            Mutation::NoDoubtAfterMove => self.bugs.inherited.contains(&(owner, doubt)),
+            Mutation::NoUnvotedBallot => true,
+            Mutation::NoUnvotedBallotAfterMove => self.bugs.inherited.contains(&(owner, unvoted)),
             _ => false,
         }
     }

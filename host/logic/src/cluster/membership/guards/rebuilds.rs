@@ -135,18 +135,18 @@ impl RebuildChange {
 impl State {
     /// Whether an owner has all that it has acknowledged in `partition`, and can still be asked.
     #[must_use]
-    pub fn is_whole(&self, owner: NodeId, partition: PartitionId) -> bool {
+    pub fn is_complete(&self, owner: NodeId, partition: PartitionId) -> bool {
         self.has_living(owner) && !self.rebuilds.doubts(owner, partition)
     }
 
-    /// The whole owners of a partition in the keyspace `id`, in all regions.
-    pub fn whole_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
-        self.owners_of(partition, id).old.iter().copied().filter(move |owner| self.is_whole(*owner, partition))
+    /// The complete owners of a partition in the keyspace `id`, in all regions.
+    pub fn complete_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
+        self.owners_of(partition, id).old.iter().copied().filter(move |owner| self.is_complete(*owner, partition))
     }
 
     /// Whether a write quorum of these tables may have forgotten a write.
     pub(in crate::cluster) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
-        tables.old.iter().filter(|owner| !self.is_whole(**owner, partition)).count() >= usize::from(tables.now.w)
+        tables.old.iter().filter(|owner| !self.is_complete(**owner, partition)).count() >= usize::from(tables.now.w)
     }
 
     /// Whether tombstone GC takes the word of `node` that it has all writes up to the epoch `closed`. A report on an
@@ -249,7 +249,7 @@ impl State {
         Ok(())
     }
 
-    /// Records the keyspaces in which too few whole owners were left when `node` fetched `partition`.
+    /// Records the keyspaces in which too few complete owners were left when `node` fetched `partition`.
     fn record_losses(&mut self, node: NodeId, partition: PartitionId) {
         let mut lost = Vec::new();
         for (id, replication) in self.keyspaces.keys().filter_map(|id| Some((*id, self.replication(*id)?))) {

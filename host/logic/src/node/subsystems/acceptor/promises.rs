@@ -38,7 +38,7 @@ struct Promise {
     /// The owner accepts no proposal below this ballot.
     ballot: Hlc,
     /// A stored version up to this ballot does not count as accepted, because a repair may have brought it.
-    doubt: Hlc,
+    unvoted: Hlc,
     /// The latest epoch of a Paxos round that relies on this promise.
     epoch: Epoch,
 }
@@ -46,12 +46,12 @@ struct Promise {
 impl Promise {
     /// Stands for any promises up to `ballot` whose details are unknown.
     const fn unknown(ballot: Hlc, epoch: Epoch) -> Self {
-        Self { ballot, doubt: ballot, epoch }
+        Self { ballot, unvoted: ballot, epoch }
     }
 
     fn include(&mut self, other: Self) {
         self.ballot = self.ballot.max(other.ballot);
-        self.doubt = self.doubt.max(other.doubt);
+        self.unvoted = self.unvoted.max(other.unvoted);
         self.epoch = self.epoch.max(other.epoch);
     }
 }
@@ -104,9 +104,9 @@ impl Promises {
 
     /// The ballot up to which a stored version of the key does not count as accepted. `watermark` is the epoch of the
     /// partition's GC watermark. Rounds up to that epoch no longer matter, because all owners have their results.
-    pub(super) fn doubt(&self, key: KeyHash, watermark: Epoch) -> Hlc {
+    pub(super) fn unvoted(&self, key: KeyHash, watermark: Epoch) -> Hlc {
         let open = self.covering(key).filter(|promise| promise.epoch > watermark);
-        open.map(|promise| promise.doubt).max().unwrap_or_default()
+        open.map(|promise| promise.unvoted).max().unwrap_or_default()
     }
 
     /// Whether a round after the epoch `watermark` has asked this owner for a promise on the key.
@@ -116,12 +116,12 @@ impl Promises {
 
     pub(super) fn promise(&mut self, key: KeyHash, ballot: Hlc, epoch: Epoch) {
         self.highest = self.highest.max(ballot);
-        self.insert(key, Promise { ballot, doubt: Hlc::ZERO, epoch });
+        self.insert(key, Promise { ballot, unvoted: Hlc::ZERO, epoch });
     }
 
     /// Records that the key's stored versions up to `ballot` do not count as accepted.
-    pub(super) fn add_doubt(&mut self, key: KeyHash, ballot: Hlc, epoch: Epoch) {
-        self.insert(key, Promise { ballot: Hlc::ZERO, doubt: ballot, epoch });
+    pub(super) fn add_unvoted(&mut self, key: KeyHash, ballot: Hlc, epoch: Epoch) {
+        self.insert(key, Promise { ballot: Hlc::ZERO, unvoted: ballot, epoch });
     }
 
     fn insert(&mut self, key: KeyHash, promise: Promise) {
@@ -182,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn an_evicted_promise_and_its_doubt_hold_for_the_whole_partition() {
+    fn an_evicted_promise_and_its_unvoted_ballot_hold_for_the_whole_partition() {
         let mut promises = Promises::default();
         promises.promise(key(1, 0), Hlc(9), Epoch(2));
-        promises.add_doubt(key(1, 0), Hlc(5), Epoch(2));
+        promises.add_unvoted(key(1, 0), Hlc(5), Epoch(2));
         assert_eq!(promises.ballot(key(1, 7)), Hlc::ZERO);
         (0..KEYS_MAX as u64).for_each(|hash| promises.promise(key(2, hash), Hlc(1), Epoch(2)));
         assert_eq!(promises.keys.len(), KEYS_MAX);
-        assert_eq!((promises.ballot(key(1, 7)), promises.doubt(key(1, 7), Epoch(1))), (Hlc(9), Hlc(5)));
+        assert_eq!((promises.ballot(key(1, 7)), promises.unvoted(key(1, 7), Epoch(1))), (Hlc(9), Hlc(5)));
         assert_eq!(promises.ballot(key(3, 7)), Hlc::ZERO);
     }
 
@@ -205,12 +205,12 @@ mod tests {
     }
 
     #[test]
-    fn doubt_after_a_restart_ends_when_the_watermark_passes_the_restart() {
+    fn the_unvoted_ballot_after_a_restart_ends_when_the_watermark_passes_the_restart() {
         let mut promises = Promises::default();
         promises.recover(Hlc(9));
-        assert_eq!(promises.doubt(key(1, 1), Epoch(99)), Hlc(9), "the epoch of the restart is not known yet");
+        assert_eq!(promises.unvoted(key(1, 1), Epoch(99)), Hlc(9), "the epoch of the restart is not known yet");
         promises.restarted_by(Epoch(4));
-        assert_eq!([3, 4].map(|watermark| promises.doubt(key(1, 1), Epoch(watermark))), [Hlc(9), Hlc::ZERO]);
+        assert_eq!([3, 4].map(|watermark| promises.unvoted(key(1, 1), Epoch(watermark))), [Hlc(9), Hlc::ZERO]);
         assert_eq!(promises.ballot(key(1, 1)), Hlc(9));
     }
 }

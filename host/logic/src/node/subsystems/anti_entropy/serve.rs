@@ -69,8 +69,8 @@ impl AntiEntropy {
             SyncAsk::Root { range, root, .. } => (root, Work::Digests(range)),
             SyncAsk::Sketches { range, nonce, sketches } => (0, Work::List { range, nonce, sketches }),
             SyncAsk::Pull { range, buckets, after } => {
-                let whole = range.age == Age::Any;
-                (0, Work::Page { range, buckets, after, whole })
+                let must_be_intact = range.age == Age::Any;
+                (0, Work::Page { range, buckets, after, must_be_intact })
             }
             SyncAsk::Repair { range, nonce, records, wants, after } => {
                 let sent: Vec<(Key, u64)> = records.iter().map(|(key, r)| (key.clone(), r.digest())).collect();
@@ -126,8 +126,8 @@ impl AntiEntropy {
         if !same_purge || !neighbors.gc.has_closed(range.closed) {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
         }
-        let doubts = neighbors.scrub.may_lack_writes_in(range.partition, cx.view.state.partition_bits);
-        if range.age == Age::Any && (doubts || !neighbors.moves.is_drained(cx.jobs)) {
+        let may_lack_writes = neighbors.scrub.may_lack_writes_in(range.partition, cx.view.state.partition_bits);
+        if range.age == Age::Any && (may_lack_writes || !neighbors.moves.is_drained(cx.jobs)) {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
         }
         if self.served.len() >= cx.view.limits.sync_served_max || cx.jobs.len() >= cx.view.limits.disk_jobs_max {

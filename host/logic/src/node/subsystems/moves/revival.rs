@@ -1,8 +1,8 @@
 //! Decides the fate of the records that a rebuild has [withheld](crate::salvage::withheld) in a partition.
 //!
-//! They are discarded once this node has compared the partition with a whole owner. If the last whole owner is lost
-//! before that, they may be the last copies, and are merged back. Until one of these has happened in each keyspace, no
-//! other node may fetch the partition from this one: it would become whole without them.
+//! They are discarded once this node has compared the partition with a complete owner. If the last complete owner is
+//! lost before that, they may be the last copies, and are merged back. Until one of these has happened in each
+//! keyspace, no other node may fetch the partition from this one: it would count as complete without them.
 
 use super::{Incoming, JobPurpose, MoveNeighbors, Moves};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -36,7 +36,8 @@ struct Pass {
 }
 
 impl Incoming {
-    /// The keyspaces whose withheld records must be merged back now, and the whole owners that can decide the others.
+    /// The keyspaces whose withheld records must be merged back now, and the complete owners that can decide the
+    /// others.
     pub(super) fn undecided(&self, view: &NodeView, partition: PartitionId) -> (BTreeSet<KeyspaceId>, Vec<NodeId>) {
         let (state, mut orphans, mut sources) = (&view.state, BTreeSet::new(), BTreeSet::new());
         let is_open = |(id, copies): &(KeyspaceId, u8)| {
@@ -49,9 +50,9 @@ impl Incoming {
             if state.owners_of(partition, id).old.iter().any(|owner| self.compared.get(owner) == Some(&true)) {
                 continue;
             }
-            let whole = Vec::from_iter(state.whole_owners(partition, id));
-            orphans.extend(whole.is_empty().then_some(id));
-            sources.extend(whole);
+            let complete = Vec::from_iter(state.complete_owners(partition, id));
+            orphans.extend(complete.is_empty().then_some(id));
+            sources.extend(complete);
         }
         (orphans, Vec::from_iter(sources))
     }

@@ -22,8 +22,9 @@ pub(super) struct Sources {
 }
 
 impl Incoming {
-    /// The progress in each table from which this node fetches the partition. It needs N - W + 1 whole owners, enough
-    /// to overlap every write quorum. Without that many it needs all that live, so two rebuilds wait for neither.
+    /// The progress in each table from which this node fetches the partition. It needs N - W + 1 complete owners,
+    /// enough to overlap every write quorum. Without that many it needs all that live, so two rebuilds wait for
+    /// neither.
     pub(super) fn sources(&self, view: &NodeView, partition: PartitionId) -> Vec<Sources> {
         let mut least: BTreeMap<&[NodeId], u8> = BTreeMap::new();
         for Tables { old, now, .. } in view.state.source_tables(view.me, partition) {
@@ -37,8 +38,8 @@ impl Incoming {
             let counts_itself = old.contains(&view.me) && !view.state.rebuilds.doubts(view.me, partition);
             let needed = old.len() + 1 - usize::from(w) - usize::from(counts_itself);
             let needed = needed.min(done.len() + open.len());
-            let whole = done.iter().filter(|owner| self.compared[*owner]).count();
-            Sources { compared: if open.is_empty() { needed } else { whole.min(needed) }, needed, open }
+            let complete = done.iter().filter(|owner| self.compared[*owner]).count();
+            Sources { compared: if open.is_empty() { needed } else { complete.min(needed) }, needed, open }
         };
         least.into_iter().map(group).collect()
     }
@@ -73,16 +74,16 @@ impl Moves {
             Some(one) if !self.is_dropping(partition, 0) => one,
             _ => return self.postpone(cx.view, now, partition, MoveDirection::In, None),
         };
-        let (orphans, whole) = one.undecided(cx.view, partition);
+        let (orphans, complete) = one.undecided(cx.view, partition);
         if !orphans.is_empty() {
             return self.revive(cx, partition, orphans);
         }
         let is_discarded = one.revival.is_discarded || !cx.view.state.rebuilds.doubts(cx.view.me, partition);
         let short = one.sources(cx.view, partition).into_iter().filter(|table| table.compared < table.needed);
         let mut missing: Vec<NodeId> = short.flat_map(|table| table.open).collect();
-        if !whole.is_empty() {
+        if !complete.is_empty() {
             // Other owners that fetch the partition wait for this.
-            missing = whole;
+            missing = complete;
         }
         if missing.is_empty() {
             if !is_discarded {
@@ -150,7 +151,7 @@ impl Moves {
         for node in nodes {
             if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose, copy.clone()) {
                 if is_incoming && let Some(one) = self.incoming.get_mut(&partition) {
-                    one.is_source_whole = cx.view.state.is_whole(node, partition);
+                    one.is_source_complete = cx.view.state.is_complete(node, partition);
                 }
                 return self.set_phase(way, partition, Phase::Comparing(node));
             }
@@ -190,7 +191,7 @@ impl Moves {
                 match purpose {
                     SyncPurpose::Fetch => {
                         if let Some(one) = self.incoming.get_mut(&partition) {
-                            one.compared.insert(node, one.is_source_whole);
+                            one.compared.insert(node, one.is_source_complete);
                         }
                     }
                     // `node` has received all keyspaces with a replication factor of `copies` or more, so mark it as

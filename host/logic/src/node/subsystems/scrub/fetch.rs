@@ -27,7 +27,7 @@ pub(super) struct Fetch {
     /// can't prove that the record does not exist.
     is_reliable: bool,
     /// Whether such an owner could read its copy, or knows that it has none.
-    has_whole_copy: bool,
+    has_intact_copy: bool,
     /// Whether an owner has answered that it rebuilds the partition.
     has_rebuilding_owner: bool,
     /// When this node stops waiting for the other owners' copies of the damaged record.
@@ -87,7 +87,7 @@ impl Scrubber {
             unanswered: others.clone(),
             found: Vec::new(),
             is_reliable: false,
-            has_whole_copy: false,
+            has_intact_copy: false,
             has_rebuilding_owner: false,
             deadline,
         };
@@ -121,7 +121,7 @@ impl Scrubber {
         match outcome {
             ReadOutcome::Record(record) if fetch.unanswered.remove(&from) => {
                 fetch.is_reliable |= serves_reads;
-                fetch.has_whole_copy |= serves_reads;
+                fetch.has_intact_copy |= serves_reads;
                 fetch.found.push(record);
             }
             // The responding owner's copy of the record is damaged too, or its rebuild waits for this repair. The
@@ -141,8 +141,8 @@ impl Scrubber {
             return None;
         }
         // A rebuilding owner may withhold the last readable copy, and would discard it after a comparison with this
-        // node. It serves that copy only if this node stops counting as whole too.
-        if fetch.has_rebuilding_owner && !fetch.has_whole_copy {
+        // node. It serves that copy only if this node stops counting as complete too.
+        if fetch.has_rebuilding_owner && !fetch.has_intact_copy {
             self.stats.needs_rebuild = true;
             self.give_up_fetch(cx, tag);
             return None;

@@ -174,8 +174,8 @@ fn a_restore_does_not_wait_for_a_dead_owner() {
     cluster.publish_state();
     cluster.advance(300_000);
     assert_eq!((stats(&cluster, 2).restored, stats(&cluster, 2).waiting), (1, 0));
-    let (doubtful, bits) = (key("key 7").place(PARTITION_BITS).partition, PARTITION_BITS);
-    assert!(!cluster.nodes[&NodeId(2)].0.scrub.may_lack_writes_in(doubtful, bits));
+    let (damaged_partition, bits) = (key("key 7").place(PARTITION_BITS).partition, PARTITION_BITS);
+    assert!(!cluster.nodes[&NodeId(2)].0.scrub.may_lack_writes_in(damaged_partition, bits));
 }
 
 /// Starts a rebuild of each of the nodes `rebuilt`, while node 2 has a damaged record.
@@ -193,7 +193,7 @@ fn damaged_beside_rebuilds(rebuilt: &[u64]) -> TestCluster {
 }
 
 #[test]
-fn a_damaged_record_needs_a_rebuild_only_if_no_whole_owner_is_left() {
+fn a_damaged_record_needs_a_rebuild_only_if_no_complete_owner_is_left() {
     let seen = stats(&damaged_beside_rebuilds(&[3]), 2);
     assert_eq!((seen.restored, seen.needs_rebuild), (1, false));
     let seen = stats(&damaged_beside_rebuilds(&[1, 3]), 2);

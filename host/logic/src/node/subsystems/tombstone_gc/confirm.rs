@@ -149,8 +149,8 @@ impl TombstoneGc {
     /// Compares a partition with the next of its other owners.
     fn confirm(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut GcNeighbors<'_>, partition: PartitionId) {
         let now = cx.now.mono_us;
-        let doubts = neighbors.scrub.may_lack_writes_in(partition, cx.view.state.partition_bits);
-        let may = self.comparable_epoch(cx.view, partition).is_some() && !doubts;
+        let may_lack_writes = neighbors.scrub.may_lack_writes_in(partition, cx.view.state.partition_bits);
+        let may = self.comparable_epoch(cx.view, partition).is_some() && !may_lack_writes;
         let before = cx.view.state.confirmed(partition, cx.view.me);
         let closed = self.closed;
         let Some(one) = self.confirming.get_mut(&partition) else { return };

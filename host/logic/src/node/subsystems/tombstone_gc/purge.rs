@@ -46,9 +46,9 @@ impl TombstoneGc {
             let has_switched = purged.epoch < began && began <= watermark.epoch;
             !has_switched && (horizon.is_none() || cx.view.state.had_horizon(purged.epoch))
         };
-        let whole = !self.purged.get(&partition).is_some_and(is_indexed);
+        let scans_all = !self.purged.get(&partition).is_some_and(is_indexed);
         let rules = cx.view.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();
-        self.purge(cx, Purge { partition, watermark, horizon, rules, whole, after: Bytes::new() });
+        self.purge(cx, Purge { partition, watermark, horizon, rules, scans_all, after: Bytes::new() });
     }
 
     fn purge(&mut self, cx: &mut NodeContext<'_>, purge: Purge) {

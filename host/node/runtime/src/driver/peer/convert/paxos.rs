@@ -54,7 +54,7 @@ pub(super) fn vote_to_wire(vote: Vote) -> Body {
         Vote::Report(report) => WireVote::Report(VoteReport {
             record: report.version.map(|version| Record::of(version).encode()).unwrap_or_default(),
             digest: report.digest,
-            doubt: report.doubt.0,
+            doubt: report.unvoted.0,
             purged: report.purged.written.0,
             purged_expiry_ms: report.purged.expired_ms,
         }),
@@ -72,7 +72,7 @@ pub(super) fn vote_from_wire(wire: wire::Vote) -> Result<Vote, Malformed> {
             Vote::Report(Box::new(Report {
                 version: if record.is_empty() { None } else { Some(single_version(&record)?.0) },
                 digest,
-                doubt: Hlc(doubt),
+                unvoted: Hlc(doubt),
                 purged: Purged { written: Hlc(purged), expired_ms: purged_expiry_ms },
             }))
         }
@@ -118,7 +118,7 @@ pub(super) fn samples(tag: Tag) -> Vec<Message> {
     ];
     let votes = [
         Vote::Report(Box::default()),
-        Vote::Report(Box::new(Report { version: Some(version), digest: 1, doubt: Hlc(2), purged })),
+        Vote::Report(Box::new(Report { version: Some(version), digest: 1, unvoted: Hlc(2), purged })),
         Vote::Accepted { promised_next: false },
         Vote::Accepted { promised_next: true },
         Vote::Outbid { ballot: Hlc(7) },

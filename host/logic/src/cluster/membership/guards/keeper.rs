@@ -1,8 +1,8 @@
 //! Recognizes a process that runs on an old copy of a data directory, before it counts in any quorum.
 //!
 //! Each store counts its batches, and each frame tells the peers how many of them are durable: the *disk mark*. A peer
-//! that remembers this mark is a *witness*. A starting process shows how far each earlier run got on its disk. A
-//! witness that has seen a higher mark refuses all its calls.
+//! that remembers this mark is a *mark keeper*. A starting process shows how far each earlier run got on its disk. A
+//! mark keeper that has seen a higher mark refuses all its calls.
 //!
 //! The marks are compared for each run. So a copy can't catch up by writing other batches.
 
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a starting process waits for a silent peer, in milliseconds. TCP, TLS, the greeting and the call take a
 /// round trip each, and the longest supported link has 500 ms. A member that is down delays each start by this time.
-pub const WITNESS_WAIT_MS: u64 = 3_000;
+pub const KEEPER_WAIT_MS: u64 = 3_000;
 
 /// The most earlier runs that a data directory lists.
 const RUNS_MAX: usize = 16;
@@ -46,7 +46,7 @@ impl DiskHistory {
         Self { directory, boot_id, runs: [kept, &[DiskMark { boot_id: self.boot_id, batches }]].concat() }
     }
 
-    /// A history that no witness refuses, for an operator who has set all nodes back.
+    /// A history that no mark keeper refuses, for an operator who has set all nodes back.
     #[must_use]
     pub fn accepted(&self) -> Self {
         Self { runs: alloc::vec![DiskMark { boot_id: 0, batches: u64::MAX }], ..*self }
@@ -62,9 +62,9 @@ impl DiskHistory {
 
 /// The latest disk mark of each member that this node has seen, with the id of the member's data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Witness(BTreeMap<NodeId, (u128, DiskMark)>);
+pub struct MarkKeeper(BTreeMap<NodeId, (u128, DiskMark)>);
 
-impl Witness {
+impl MarkKeeper {
     /// Remembers the mark in a frame of `node`. Returns true if it is new.
     ///
     /// Only the process that the cluster has admitted counts. Otherwise a clone could make the original look old.
@@ -100,13 +100,13 @@ mod tests {
 
     const NODE: NodeId = NodeId(2);
 
-    /// A witness that has seen the admitted process of [`NODE`] at 100 batches, and the history of that process.
-    fn witnessed() -> (State, Witness, DiskHistory) {
-        let (state, mut witness) = (formed(3, (3, 2, 2)), Witness::default());
+    /// A mark keeper that has seen the admitted process of [`NODE`] at 100 batches, and the history of that process.
+    fn observed() -> (State, MarkKeeper, DiskHistory) {
+        let (state, mut keeper) = (formed(3, (3, 2, 2)), MarkKeeper::default());
         let (directory, boot_id) = (state.members[&NODE].directory, state.members[&NODE].boot_id);
-        assert!(witness.observe(&state, NODE, DiskMark { boot_id, batches: 100 }));
-        assert!(!witness.observe(&state, NODE, DiskMark { boot_id, batches: 99 }));
-        (state, witness, DiskHistory::default().next(directory, boot_id, 10))
+        assert!(keeper.observe(&state, NODE, DiskMark { boot_id, batches: 100 }));
+        assert!(!keeper.observe(&state, NODE, DiskMark { boot_id, batches: 99 }));
+        (state, keeper, DiskHistory::default().next(directory, boot_id, 10))
     }
 
     fn restarted(history: &DiskHistory, batches: u64) -> DiskHistory {
@@ -114,38 +114,38 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_refused_only_if_the_disk_lacks_a_batch_that_the_witness_has_seen() {
-        let (_, witness, running) = witnessed();
-        assert!(!witness.is_old_copy(NODE, &running));
-        let refused = [99, 100, 101].map(|batches| witness.is_old_copy(NODE, &restarted(&running, batches)));
+    fn a_restart_is_refused_only_if_the_disk_lacks_a_batch_that_the_mark_keeper_has_seen() {
+        let (_, keeper, running) = observed();
+        assert!(!keeper.is_old_copy(NODE, &running));
+        let refused = [99, 100, 101].map(|batches| keeper.is_old_copy(NODE, &restarted(&running, batches)));
         assert_eq!(refused, [true, false, false]);
-        assert!(!witness.is_old_copy(NODE, &restarted(&running, 99).accepted()));
+        assert!(!keeper.is_old_copy(NODE, &restarted(&running, 99).accepted()));
     }
 
     #[test]
-    fn a_copy_stays_old_whatever_it_writes_without_a_witness() {
-        let (_, witness, running) = witnessed();
-        assert!(witness.is_old_copy(NODE, &restarted(&restarted(&running, 99), 500)));
+    fn a_copy_stays_old_whatever_it_writes_without_a_mark_keeper() {
+        let (_, keeper, running) = observed();
+        assert!(keeper.is_old_copy(NODE, &restarted(&restarted(&running, 99), 500)));
     }
 
     #[test]
-    fn a_copy_from_before_the_witnessed_run_is_old() {
-        let (_, witness, running) = witnessed();
-        assert!(witness.is_old_copy(NODE, &DiskHistory::default().next(running.directory, 7_000, 0)));
+    fn a_copy_from_before_the_observed_run_is_old() {
+        let (_, keeper, running) = observed();
+        assert!(keeper.is_old_copy(NODE, &DiskHistory::default().next(running.directory, 7_000, 0)));
     }
 
     #[test]
-    fn a_witness_that_was_away_for_many_restarts_accepts_the_member() {
-        let (_, witness, running) = witnessed();
+    fn a_mark_keeper_that_was_away_for_many_restarts_accepts_the_member() {
+        let (_, keeper, running) = observed();
         let history = (100..200).fold(running, |history, batches| restarted(&history, batches));
-        assert!(history.runs.len() == RUNS_MAX && !witness.is_old_copy(NODE, &history));
+        assert!(history.runs.len() == RUNS_MAX && !keeper.is_old_copy(NODE, &history));
     }
 
     #[test]
     fn neither_a_clone_nor_another_directory_is_confused_with_the_member() {
-        let (state, mut witness, running) = witnessed();
-        assert!(!witness.observe(&state, NODE, DiskMark { boot_id: 7_000, batches: 900 }));
-        assert!(!witness.is_old_copy(NODE, &restarted(&running, 100)));
-        assert!(!witness.is_old_copy(NODE, &DiskHistory::default().next(running.directory + 1, 7_000, 0)));
+        let (state, mut keeper, running) = observed();
+        assert!(!keeper.observe(&state, NODE, DiskMark { boot_id: 7_000, batches: 900 }));
+        assert!(!keeper.is_old_copy(NODE, &restarted(&running, 100)));
+        assert!(!keeper.is_old_copy(NODE, &DiskHistory::default().next(running.directory + 1, 7_000, 0)));
     }
 }
