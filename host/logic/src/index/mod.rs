@@ -1,5 +1,5 @@
 //! The indexes that an owner maintains next to its records: metadata cache, gaps, dots, digests, tombstones, expiry
-//! times, and receipts that deduplicate retried operations.
+//! times, and receipts that deduplicate retried writes.
 
 pub mod metadata;
 pub mod gaps;

@@ -8,14 +8,14 @@
 //!
 //! Receipts are keyed by [`ReceiptId`]. They share [`Table::Digests`] with the anti-entropy digests and other indexes.
 //!
-//! A receipt holds the dot of the version that the operation produced. A record includes the operation exactly if its
-//! causal context contains that dot. So a receipt stays valid when later operations replace the version. A conditional
+//! A receipt holds the dot of the version that the write produced. A record includes the write exactly if its
+//! causal context contains that dot. So a receipt stays valid when later writes replace the version. A conditional
 //! write can use the same test to learn whether it was already applied.
 //!
 //! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans a few stored receipts, and
 //! removes the expired ones. The scan starts at the id of the first new receipt. Ids are hashes, so the scans start at
 //! random points and eventually reach all receipts. Tombstone GC also removes expired receipts, in case a node gets no
-//! further operations.
+//! further writes.
 //!
 //! If a receipt's timestamp is implausibly old or in the future, the wall clock was probably wrong when the receipt was
 //! stored. Such a receipt is kept, and its lifetime starts again.
@@ -63,14 +63,14 @@ impl ReceiptId {
     }
 }
 
-/// A small entry that a replica stores on disk when it applies a CRDT operation. When the client retries the operation,
-/// the entry shows that the operation must not be applied again.
+/// A small entry that a replica stores on disk when it applies a write in a causal keyspace: a put, a delete or a CRDT
+/// operation. When the client retries the write, the entry shows that it must not be applied again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub id: ReceiptId,
-    /// The dot of a version that already includes the operation's effect.
+    /// The dot of a version that already includes the write's effect.
     pub dot: Dot,
-    /// The timestamp of the record version that the CRDT operation produced.
+    /// The timestamp of the record version that the write produced.
     pub written: Hlc,
     /// The epoch of that version, unless it is the state of a data type.
     pub epoch: Option<Epoch>,
@@ -86,7 +86,7 @@ impl Receipt {
         Change::Put { table: Table::Digests, key: id.engine_key(), value: value.into() }
     }
 
-    /// Decodes a receipt: the stored proof that this replica applied an operation. Returns `None` for any other bytes.
+    /// Decodes a receipt: the stored proof that this replica applied a write. Returns `None` for any other bytes.
     #[must_use]
     pub fn decode(mut key: &[u8], value: &[u8]) -> Option<Self> {
         if key.len() != 9 || key.get_u8() != RECEIPTS {
@@ -101,7 +101,7 @@ impl Receipt {
     }
 }
 
-/// Looks up the stored proof (receipt) that this replica has applied an operation.
+/// Looks up the stored proof (receipt) that this replica has applied a write.
 ///
 /// # Errors
 /// When the store can't read.
@@ -110,7 +110,7 @@ pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreEr
     Ok(store.get(Table::Digests, &key)?.and_then(|value| Receipt::decode(&key, &value)))
 }
 
-/// Returns the store changes that add `receipts`, the proofs that operations were applied. The changes also remove some
+/// Returns the store changes that add `receipts`, the proofs that writes were applied. The changes also remove some
 /// expired receipts.
 #[must_use]
 pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {

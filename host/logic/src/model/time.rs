@@ -72,7 +72,7 @@ pub struct Clocks {
 }
 
 impl From<Hlc> for Clocks {
-    /// Nodes of older releases send no wall clock. The physical part of their hybrid clock is used instead.
+    /// For a frame without a wall clock: the physical part of the hybrid clock takes its place.
     fn from(hybrid: Hlc) -> Self {
         Self { hybrid, wall_ms: hybrid.ms() }
     }

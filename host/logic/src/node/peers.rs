@@ -63,8 +63,7 @@ impl Node {
             Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
             Message::Forward { tag, request, remaining_ms } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
-                // A peer on an earlier release forwards a request without the id of the client's connection. Use the
-                // peer's node id as the connection id.
+                // A request that names no client connection counts as one of the peer's own, with its node id.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, reach: request.reach.forwarded_by(from), ..*request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);

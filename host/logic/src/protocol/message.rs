@@ -50,10 +50,10 @@ pub enum Message {
     Dedup {
         tag: Tag,
         key: Key,
-        /// The id under which owners record the operation for deduplication.
+        /// The id under which owners record the write for deduplication.
         id: ReceiptId,
-        /// The timestamp of the retried CRDT operation. The owner promises to reject any delayed attempt of that
-        /// operation with an earlier timestamp.
+        /// The timestamp of the retried write. The owner promises to reject any delayed attempt of that write
+        /// with an earlier timestamp.
         claim: Hlc,
         /// The epoch in which the coordinator has chosen whom to ask. An owner that knows a later ring answers
         /// [`WriteOutcome::StaleEpoch`]. `None` unless both nodes support [`crate::cluster::DEDUP_EPOCH_LEVEL`].

@@ -25,7 +25,7 @@ impl DiskDelay {
     }
 }
 
-/// What a node says about its own speed in each frame. All zero from older releases.
+/// What a node says about its own speed in each frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SpeedReport {
     pub disk: DiskDelay,

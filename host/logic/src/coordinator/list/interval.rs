@@ -64,7 +64,7 @@ impl ListOp {
             interval.stop = Some(stop);
             interval.is_undecided_at_stop = true;
         }
-        // An owner of an earlier release sends all its tombstones. Owners that omit theirs need no repair for that.
+        // One owner may send a tombstone that another has left out of its page. That difference needs no repair.
         differing.retain(|engine_key, held| read.contains(engine_key) && !may_lack_tombstone(held));
         let confirmed = self.confirmed.as_ref().filter(|confirmed| confirmed.has_begun());
         let chosen = |engine_key: &Bytes| confirmed?.record(&Key::from_engine_key(engine_key)?);

@@ -218,7 +218,7 @@ impl Node {
             // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
             let request_id = batch.request_id.map(|id| item_id(id, u64::from(item)));
             let expires_ms = expires_ms.or(batch.expires_ms);
-            // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
+            // The item also carries its expiry time as a TTL.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(now_ms).max(1) };
             let ttl_ms = expires_ms.map(left).or(batch.ttl_ms);
             let session = batch.session.clone();

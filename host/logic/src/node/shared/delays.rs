@@ -55,7 +55,7 @@ impl RecentDelays {
 /// How fast a peer answers this node. All times are in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PeerDelay {
-    /// The lowest recent round trip: the length of the link. `None` for an older release.
+    /// The lowest recent round trip: the length of the link. `None` until the peer's frames carry an echo.
     pub round_trip_us: Option<u64>,
     /// The round trip that a request must expect at worst, with queues, lost packets and pauses. It is at least the
     /// time by which the peer's next frame is overdue.

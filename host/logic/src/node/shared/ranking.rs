@@ -90,7 +90,7 @@ impl Ranking<'_> {
     pub(crate) fn best_first(mut self) -> impl Iterator<Item = NodeId> + use<> {
         let view = self.view;
         let is_usable_peer = |one: &&Candidate| one.node != view.me && one.is_reachable();
-        // An older release is not measured, and must not make all others seem slow.
+        // A peer that is not measured yet must not make all others seem slow.
         let measured = self.candidates.iter().filter(is_usable_peer).filter(|one| one.round_trip_us.is_some());
         let equal_us = twice_plus(measured.map(|one| one.expected_us).min().unwrap_or(0), EQUAL_MARGIN_US);
         self.candidates.sort_by_key(|one| {
@@ -101,7 +101,8 @@ impl Ranking<'_> {
         self.candidates.into_iter().map(|one| one.node)
     }
 
-    /// Whether `quorum` of the nodes are much faster than `node`. Beside an older release, only a stall counts.
+    /// Whether `quorum` of the nodes are much faster than `node`. If the last of them is not measured yet, only a
+    /// stall counts.
     pub(crate) fn is_slow(&self, node: NodeId, quorum: u8) -> bool {
         let Some(last) = self.last_of(quorum) else { return false };
         let margin_us = if last.round_trip_us.is_some() { SLOW_MARGIN_US } else { STALLED_US };

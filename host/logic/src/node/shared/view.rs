@@ -191,8 +191,8 @@ impl NodeView {
         self.peers.get(&node).map(|peer| peer.speed.delay(now_us)).unwrap_or_default()
     }
 
-    /// Updates what this node reports about its own speed, and adapts gossip to the longest link. A peer of an older
-    /// release counts as near.
+    /// Updates what this node reports about its own speed, and adapts gossip to the longest link. A peer that is not
+    /// measured yet counts as near.
     pub(crate) fn update_speed(&mut self, now_us: MonoUs, disk: DiskDelay) {
         let delays = self.peers.values().filter(|peer| peer.linked).map(|peer| peer.speed.delay(now_us));
         self.own_speed.observe(now_us, disk, delays.clone().map(|delay| delay.peak_us).min().unwrap_or(0));

@@ -191,7 +191,7 @@ pub(crate) struct TombstoneGc {
     /// The earliest time for tombstone GC's next Raft proposal.
     propose_at: MonoUs,
     removed: u64,
-    /// When to next delete the expired receipts, which deduplicate retries of CRDT operations. `None` until this node
+    /// When to next delete the expired receipts, which deduplicate retries of causal writes. `None` until this node
     /// has a cluster state.
     receipts_at: Option<MonoUs>,
 }

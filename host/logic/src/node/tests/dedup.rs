@@ -400,7 +400,7 @@ fn a_replica_refuses_the_search_for_a_receipt_only_if_it_knows_a_later_ring() {
     let changed_back = State { changes: 2, ..same_ring.clone() };
     assert_eq!([&during, &changed_back, &same_ring].map(|now| refuses(now, Some(before.epoch))), [true, true, false]);
     assert!(!refuses(&during, Some(during.epoch)));
-    assert!(!refuses(&during, None), "a coordinator of an older release names no epoch");
+    assert!(!refuses(&during, None), "a coordinator of 0.4.0 names no epoch");
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub enum GcWork {
     Flush,
     /// Remove tombstones and expired values.
     Purge(Purge),
-    /// Remove the stored ids that deduplicate retried CRDT operations, if the ids have expired at `now_ms`. The scan
+    /// Remove the stored ids that deduplicate retried causal writes, if the ids have expired at `now_ms`. The scan
     /// resumes after the key `after`. An empty key starts a new scan.
     Receipts { now_ms: u64, after: Bytes },
 }

@@ -60,8 +60,8 @@ pub(super) struct WorkingCopy {
     pub(super) failed: Option<Refused>,
     /// The stored versions with their values, loaded on first use.
     stored: Option<Vec<Version>>,
-    /// New entries that mark CRDT operations on this record as applied, so that retries are recognized. The current
-    /// group commit stores them.
+    /// New entries that mark writes to this record as applied, so that retries are recognized. The current group
+    /// commit stores them.
     pub(super) receipts: Vec<Receipt>,
     /// Whether the resolver has decided a conflict of this record.
     pub(super) has_verdict: bool,

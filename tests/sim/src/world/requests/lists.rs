@@ -28,7 +28,7 @@ impl World {
     }
 
     pub(crate) fn list(&mut self, id: NodeId, mut job: ListJob, delay: u64) {
-        // In a third of the runs, one node answers like an earlier release, which sends all tombstones.
+        // In a third of the runs, one node sends all its tombstones, although it may omit them.
         job.ask.may_omit_tombstones &= !(self.sim.plan.seed.is_multiple_of(3) && id == NodeId(2));
         let ask = job.ask.clone();
         let mut done = Job::List(job).run(self.machine(id).ports());

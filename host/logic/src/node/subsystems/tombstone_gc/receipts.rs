@@ -1,4 +1,4 @@
-//! Removes expired receipts, which deduplicate retries of CRDT operations. New operations remove some too, but an idle
+//! Removes expired receipts, which deduplicate retries of causal writes. New writes remove some too, but an idle
 //! node needs this periodic scan.
 
 use super::{IN_PROGRESS, JobPurpose, TombstoneGc};
@@ -8,7 +8,7 @@ use crate::node::shared::context::NodeContext;
 use crate::protocol::job::{GcOutcome, GcWork};
 use bytes::Bytes;
 
-/// The shortest pause between two scans for expired receipts (stored ids that deduplicate CRDT operations).
+/// The shortest pause between two scans for expired receipts (stored ids that deduplicate causal writes).
 const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
 
 impl TombstoneGc {
