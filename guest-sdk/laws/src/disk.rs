@@ -77,7 +77,11 @@ impl File {
         }
         let mut end = self.bytes.split_off(self.synced.len());
         end.truncate(random.below(end.len() as u64 + 1) as usize);
-        end.chunks_mut(SECTOR).filter(|_| random.one_in(8)).for_each(|sector| sector.fill(0));
+        for sector in end.chunks_mut(SECTOR) {
+            if random.one_in(8) {
+                sector.fill(0);
+            }
+        }
         self.synced.append(&mut end);
     }
 }

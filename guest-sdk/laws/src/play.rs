@@ -73,7 +73,8 @@ pub fn play_resolver(
         Action::Step(Step::Write { write, .. }) => write.size as usize > write.value.len(),
         _ => false,
     };
-    if let Some(line) = parsed.lines.iter().find(is_partial).filter(|_| resolver.sees_values()) {
+    let unusable = if resolver.sees_values() { parsed.lines.iter().find(is_partial) } else { None };
+    if let Some(line) = unusable {
         let reason = "this resolver reads values; write the whole value instead of `and more`".into();
         return Err(ScriptError { line: line.number, reason });
     }

@@ -249,7 +249,7 @@ impl Write for Version {
         let tombstone = verb == "deletes";
         let mut size = u32::try_from(value.len()).map_err(|_| "the value is too large")?;
         let declared = rest.strip_prefix("and more,").and_then(|more| more.split_once("bytes"));
-        if let Some((declared, after)) = declared.filter(|_| !tombstone) {
+        if let (Some((declared, after)), false) = (declared, tombstone) {
             let declared: u32 = number(declared.trim())?;
             if declared < size {
                 return Err(format!("the value already has more than {declared} bytes"));

@@ -97,7 +97,9 @@ impl Common {
             self.addr = vec![default_address()];
             self.credentials = credentials::CredentialArgs::default();
         }
-        self.session.take_if(|_| !invocation.reads("session"));
+        if self.session.is_some() && !invocation.reads("session") {
+            self.session = None;
+        }
         self
     }
 }

@@ -20,7 +20,9 @@ pub(crate) fn compile(source: Document<'static>, settings: &Settings) -> Result<
     while let Some(&Link { operand, resource, is_dynamic }) = compiler.links.get(references.len()) {
         let (reference, named) = compiler.resources.resolve(operand, resource, is_dynamic)?;
         compiler.subschema(source.at(reference.target), "$ref", named)?;
-        if let Some(name) = reference.dynamic_anchor.as_ref().filter(|_| part.is_some()) {
+        if let Some(name) = &reference.dynamic_anchor
+            && part.is_some()
+        {
             for (target, resource) in compiler.resources.dynamic_targets(name) {
                 compiler.subschema(source.at(target), "$ref", resource)?;
             }

@@ -103,7 +103,8 @@ impl<'a> Keywords<'_, 'a> {
 
     /// Returns the operand of a keyword, if the subschema has it and its draft knows it.
     fn get(&self, keyword: &str) -> Option<Value<'a>> {
-        self.json.member(keyword).filter(|_| !self.draft.lacks(keyword))
+        let operand = self.json.member(keyword)?;
+        (!self.draft.lacks(keyword)).then_some(operand)
     }
 
     /// Like [`Self::get`], for a keyword whose operand must be of this kind.
@@ -238,7 +239,9 @@ impl<'a> Keywords<'_, 'a> {
                 let is_strict = strict_operand.and_then(Value::as_bool) == Some(true);
                 self.add(keyword, limit, Test::Bound(if is_strict { strict } else { bound }));
             }
-            if let Some(limit) = strict_operand.filter(|_| strict_kind == Kind::Number) {
+            if let Some(limit) = strict_operand
+                && strict_kind == Kind::Number
+            {
                 self.add(strict_keyword, limit, Test::Bound(strict));
             }
         }
@@ -259,7 +262,8 @@ impl<'a> Keywords<'_, 'a> {
         if let Some(operand) = self.get("pattern") {
             self.add("pattern", operand, Test::Pattern(self.regex(operand)?.into()));
         }
-        if let Some(operand) = self.get("format").filter(|_| self.compiler.settings.checks_formats)
+        if self.compiler.settings.checks_formats
+            && let Some(operand) = self.get("format")
             && let Some(format) = Format::named(&self.compiler.resources.text(operand)?)
         {
             self.add("format", operand, Test::Format(format));

@@ -27,7 +27,9 @@ impl<'a> Resources<'a> {
     pub(crate) fn new(source: &'a Document<'a>, part: Option<Value<'a>>) -> Result<Self, String> {
         let mut resources = Self { source, all: Vec::new(), anchors: Vec::new(), declared: Vec::new() };
         let mut draft = resources.named_draft(source.root())?;
-        if let Some(part) = part.filter(|_| draft.is_none()) {
+        if let Some(part) = part
+            && draft.is_none()
+        {
             draft = resources.named_draft(part)?.or_else(|| draft_of_api(source.root()));
         }
         let draft = draft.unwrap_or(Draft::V2020);
@@ -92,7 +94,9 @@ impl<'a> Resources<'a> {
         let id = subschema.member(if draft == Draft::V4 { "id" } else { "$id" });
         // Older drafts ignore all keywords beside `$ref`. The whole schema has no other way to tell its address.
         let is_root = subschema.position() == self.source.root().position();
-        if let Some(id) = id.filter(|_| !draft.ignores_siblings() || is_root || subschema.member("$ref").is_none()) {
+        if let Some(id) = id
+            && (!draft.ignores_siblings() || is_root || subschema.member("$ref").is_none())
+        {
             let text = self.text(id)?;
             let (address, fragment) = uri::split_fragment(&text);
             if !address.is_empty() {
@@ -109,7 +113,9 @@ impl<'a> Resources<'a> {
             }
         }
         for (keyword, since, is_dynamic) in [("$dynamicAnchor", Draft::V2020, true), ("$anchor", Draft::V2019, false)] {
-            if let Some(name) = subschema.member(keyword).filter(|_| draft >= since) {
+            if draft >= since
+                && let Some(name) = subschema.member(keyword)
+            {
                 self.add_anchor(resource, &self.text(name)?, subschema, is_dynamic)?;
             }
         }

@@ -53,7 +53,7 @@ pub(crate) fn percent_decoded(fragment: &str) -> String {
     let (mut bytes, mut rest) = (Vec::new(), fragment.as_bytes());
     while let [first, behind @ ..] = rest {
         let digit = |at: usize| char::from(*behind.get(at)?).to_digit(16);
-        let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%');
+        let escaped = if *first == b'%' { digit(0).zip(digit(1)) } else { None };
         bytes.push(escaped.map_or(*first, |(high, low)| (high * 16 + low) as u8));
         rest = if escaped.is_some() { &behind[2..] } else { behind };
     }

@@ -179,7 +179,7 @@ impl<'s> Validation<'s> {
                     self.apply_to_child(*subschema, member)?;
                 }
             }
-            if let Some(rest) = members.rest.filter(|_| !is_known) {
+            if !is_known && let Some(rest) = members.rest {
                 self.apply_to_child(rest, member)?;
             }
         }
@@ -233,7 +233,8 @@ impl<'s> Validation<'s> {
     /// violations of that one tell a client more than that no alternative matches.
     fn intended(&self, alternatives: &[Position], value: Value<'_>) -> Option<Position> {
         let mut candidates = alternatives.iter().filter(|alternative| self.suits(**alternative, value, LOOKAHEAD));
-        candidates.next().filter(|_| candidates.next().is_none()).copied()
+        let first = *candidates.next()?;
+        candidates.next().is_none().then_some(first)
     }
 
     /// Whether `value` has the type and the tags of a subschema, through up to `depth` references.

@@ -73,7 +73,12 @@ impl Documents for Json {
 /// Returns JSON with few different names, so that patches often meet.
 fn sample_value(random: &mut Random, depth: u64) -> String {
     if random.below(12) > 4 * depth {
-        let names: Vec<&str> = ["a", "b", "c"].into_iter().filter(|_| random.one_in(2)).collect();
+        let mut names = Vec::new();
+        for name in ["a", "b", "c"] {
+            if random.one_in(2) {
+                names.push(name);
+            }
+        }
         let members = names.iter().map(|name| format!("\"{name}\":{}", sample_value(random, depth + 1)));
         return format!("{{{}}}", members.collect::<Vec<_>>().join(","));
     }

@@ -98,12 +98,12 @@ fn a_replica_shows_the_operations_that_it_has_seen_in_the_order_of_their_times()
         for _ in 1..40 {
             let node = random.below(3);
             let (document, operations) = &mut replicas[node as usize];
-            match random.pick(&messages).cloned().filter(|_| random.one_in(2)) {
-                Some((state, more)) => {
+            match random.pick(&messages).cloned() {
+                Some((state, more)) if random.one_in(2) => {
                     document.join(state);
                     operations.extend::<Operations>(more);
                 }
-                None => {
+                _ => {
                     let operation = String::from_utf8(Json::sample(random.bits()).unwrap()).unwrap();
                     // Concurrent operations often get equal or adjacent times.
                     let now = operations.keys().next_back().map_or(0, |(latest, _)| *latest) + 1 + random.below(2);

@@ -22,7 +22,9 @@ fn declared(code: &str) -> Vec<&str> {
             .split_once("mod ")
             .filter(|(visible, _)| matches!(*visible, "" | "pub " | "pub(crate) " | "pub(super) "));
         let name = declaration.and_then(|(_, rest)| rest.strip_suffix(';'));
-        modules.extend(name.filter(|_| above != "#[cfg(test)]"));
+        if above != "#[cfg(test)]" {
+            modules.extend(name);
+        }
         above = line;
     }
     modules

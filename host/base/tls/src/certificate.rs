@@ -62,7 +62,7 @@ impl FromStr for KeyId {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+        let id = if text.len() == 32 { u128::from_str_radix(text, 16).ok() } else { None };
         id.map(Self).ok_or("a key id has 32 hex digits; `mks cert show` prints it")
     }
 }
@@ -100,7 +100,7 @@ impl Certificate {
         }
         let common_name = parsed.subject().iter_common_name().find_map(|name| name.as_str().ok());
         Some(Self {
-            name: names.pop().filter(|_| names.is_empty()),
+            name: if names.len() == 1 { names.pop() } else { None },
             common_name: common_name.unwrap_or_default().to_owned(),
             key: KeyId::of(parsed.public_key().raw),
             hosts,

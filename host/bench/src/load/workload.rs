@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn the_share_of_reads_is_kept() {
         let mut workload = Workload::new(&args("bench --reads 0.25"), WorkloadPlan::Mixed);
-        let reads = (0..10_000).filter(|_| matches!(workload.next().unwrap().op, Op::Get(_))).count();
+        let reads = (0..10_000).map(|_| workload.next().unwrap().op).filter(|op| matches!(op, Op::Get(_))).count();
         assert!((2_200..2_800).contains(&reads), "{reads}");
     }
 }

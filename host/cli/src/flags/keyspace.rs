@@ -54,7 +54,7 @@ impl DefaultKeyspace {
     pub(super) fn check(&self, invocation: &Invocation<'_>) -> Result<Option<String>, Failure> {
         let command = invocation.name.as_str();
         let flag = invocation.command.get_arguments().find(|flag| flag.get_id() == FLAG);
-        let flag = flag.filter(|_| command != "ring" || invocation.has("key"));
+        let flag = if flag.is_some() && command == "ring" && !invocation.has("key") { None } else { flag };
         let refuse = |cause: String, remedy: &str| Err(Failure::Usage(format!("{cause}. Nothing was done; {remedy}")));
         match (flag.map(has_default), self.is_variable) {
             (Some(_), _) if invocation.has(FLAG) => Ok(None),

@@ -80,7 +80,7 @@ pub(super) fn read(members: &RawFields<'_>, options: &Options) -> Result<EntryCo
 /// The attributes of an item, which an export to S3 wraps in a field `Item`.
 fn attributes<'a>(members: &RawFields<'a>) -> Option<RawFields<'a>> {
     let is_item = |item: &RawFields<'_>| !item.is_empty() && item.values().all(|raw| typed(raw.get()).is_some());
-    let wrapped = find(members, "Item").filter(|_| members.len() == 1).and_then(parse::<RawFields<'a>>);
+    let wrapped = if members.len() == 1 { find(members, "Item").and_then(parse::<RawFields<'a>>) } else { None };
     wrapped.filter(is_item).or_else(|| is_item(members).then(|| members.clone()))
 }
 
@@ -112,7 +112,10 @@ fn plain_map(attributes: &RawFields<'_>, depth: usize) -> Result<String, String>
 }
 
 fn plain(attribute: &str, depth: usize) -> Option<String> {
-    let (kind, content) = typed(attribute).filter(|_| depth < DEPTH_MAX)?;
+    if depth >= DEPTH_MAX {
+        return None;
+    }
+    let (kind, content) = typed(attribute)?;
     match kind.as_str() {
         "S" | "B" => text(content),
         "N" => number(content),

@@ -82,7 +82,7 @@ impl<'a> Object<'a> {
     /// The data type, if the object is a state that `mks export` wrote.
     fn data_type(&self) -> Option<String> {
         let is_state = self.options.is_for_export() && self.members.contains_key("state_base64") && !self.has("value");
-        parse(self.members.get("data_type").filter(|_| is_state)?.get())
+        if is_state { parse(self.members.get("data_type")?.get()) } else { None }
     }
 
     /// Whether `mks export` has written only some fields of the value.
@@ -105,7 +105,8 @@ impl<'a> Object<'a> {
 
     /// The `siblings` list, which an export writes instead of `value` for a key with concurrent versions.
     fn siblings(&self) -> Option<&'a str> {
-        self.members.get("siblings").filter(|_| self.options.is_for_export() && !self.has("value")).map(|raw| raw.get())
+        let siblings = self.members.get("siblings")?;
+        (self.options.is_for_export() && !self.has("value")).then(|| siblings.get())
     }
 
     /// Rejects an ambiguous object: with only --key, fields named `value` and `sort` may be ordinary data.

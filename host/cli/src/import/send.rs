@@ -262,7 +262,7 @@ async fn stored_state(client: &Client, item: &BatchItem, options: &WriteOptions)
 /// Writes one state, and retries it with the same request id. Returns the put with its error, if the state is refused.
 async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Result<(Put, Option<PutFailure>), Error> {
     let BatchItem { key, value, expires_ms, .. } = put.item.clone();
-    let ttl_ms = options.ttl_ms.filter(|_| expires_ms.is_none());
+    let ttl_ms = if expires_ms.is_none() { options.ttl_ms } else { None };
     let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
     let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options };
     let is_refusal = |error: &Error| match error.reason() {

@@ -15,6 +15,9 @@ fn promise(line: &str) -> Option<String> {
     if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
         return Some(format!("{name} is of the type {kind}"));
     }
-    let (sample, _) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+    if line.starts_with('#') {
+        return None;
+    }
+    let (sample, _) = line.rsplit_once(' ')?;
     (!sample.contains("le=\"") && !sample.contains("version=\"")).then(|| sample.to_owned())
 }

@@ -17,7 +17,7 @@ pub(super) fn lines() -> Lines {
         for (field, value) in fields.as_table().expect("every setting has a section") {
             let name = format!("{section}.{field}");
             let default = defaults.get(section).and_then(|fields| fields.get(field));
-            let default = default.filter(|_| !EXAMPLES.contains(&name.as_str()));
+            let default = if EXAMPLES.contains(&name.as_str()) { None } else { default };
             // A setting that has gained a default still keeps the promise of its type.
             lines.insert(format!("{name}: {}", value.type_str()));
             lines.extend(default.map(|default| format!("{name} = {default}")));

@@ -99,11 +99,14 @@ mod tests {
     #[test]
     fn one_in_twenty_reads_is_hedged_if_all_are_late() {
         let mut budget = Budget::default();
-        let hedged = (0..2_000).filter(|_| {
+        let mut hedged = 0;
+        for _ in 0..2_000 {
             budget.record_read(Duration::from_secs(1));
-            budget.take_hedge()
-        });
-        assert_eq!(hedged.count(), 109);
+            if budget.take_hedge() {
+                hedged += 1;
+            }
+        }
+        assert_eq!(hedged, 109);
     }
 
     #[test]

@@ -70,8 +70,8 @@ pub(crate) fn pack_fault(handle: &Handle, keyspace: KeyspaceId, error: OpError) 
     let fault = Fault::from(error);
     let state = handle.state.load();
     let cut = cut_regions(handle, &state).into_iter().find(|region| has_copies_in(&state, keyspace, region.id));
-    match cut.filter(|_| matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner)) {
-        Some(Region { name, .. }) => {
+    match cut {
+        Some(Region { name, .. }) if matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) => {
             let message = format!(
                 "region {name:?} is not reachable, and the backup needs its writes unless you pass `--without-region \
                  {name}`: {}",
@@ -79,7 +79,7 @@ pub(crate) fn pack_fault(handle: &Handle, keyspace: KeyspaceId, error: OpError) 
             );
             Fault { message, ..fault }
         }
-        None => fault,
+        _ => fault,
     }
 }
 

@@ -231,10 +231,14 @@ async fn authorize(
     // Detect requests from scripts, such as the dashboard, which has its own login form. Such a request must not get an
     // HTTP Basic challenge, which would open the browser's login dialog.
     let is_script = request.headers().contains_key("x-requested-with");
-    // Load balancers send probes under any name.
-    let unknown_host = request.extensions_mut().remove::<UnknownHost>().filter(|_| !PROBES.contains(&route));
+    let unknown_host = request.extensions_mut().remove::<UnknownHost>();
     let admitted = Caller::admit(&client, route, request.headers()).await.map_err(Refusal::from).and_then(|caller| {
-        unknown_host.map_or(Ok(()), |host| host.check(&caller))?;
+        // Load balancers send probes under any name.
+        if let Some(host) = unknown_host
+            && !PROBES.contains(&route)
+        {
+            host.check(&caller)?;
+        }
         Ok(caller)
     });
     let mut response = match admitted {

@@ -111,8 +111,11 @@ impl Params {
         // Accept the usual text of a UUID, which has four hyphens.
         let is_uuid = hex.len() == 36 && [8, 13, 18, 23].iter().all(|at| hex[*at] == b'-');
         let hex: Vec<u8> = hex.iter().copied().filter(|byte| !is_uuid || *byte != b'-').collect();
-        let digits = hex.len() == 32 && hex.iter().all(u8::is_ascii_hexdigit);
-        let id = std::str::from_utf8(&hex).ok().filter(|_| digits).and_then(|hex| u128::from_str_radix(hex, 16).ok());
+        let is_id = hex.len() == 32 && hex.iter().all(u8::is_ascii_hexdigit);
+        let id = match std::str::from_utf8(&hex) {
+            Ok(hex) if is_id => u128::from_str_radix(hex, 16).ok(),
+            _ => None,
+        };
         let id = id.ok_or_else(|| Fault::invalid("request_id must be a UUID, or 32 hexadecimal digits"))?;
         Ok(Bytes::copy_from_slice(&id.to_be_bytes()))
     }

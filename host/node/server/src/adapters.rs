@@ -122,9 +122,9 @@ fn load(sandbox: &Sandbox, link: &Link, config: &Config) -> anyhow::Result<Opene
 /// engine receives values after the storage adapters have encoded them.
 fn shadow(sandbox: &Sandbox, link: &Link, config: &Config) -> anyhow::Result<Box<ShadowOptions>> {
     let opened = load(sandbox, link, config)?;
-    let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
-        format!("storage.shadow needs an adapter that only selects an engine, and {} does not", link.adapter)
-    })?;
+    let (Some(engine), None) = (engine_of(Options::default(), &opened)?, &opened.values) else {
+        anyhow::bail!("storage.shadow needs an adapter that only selects an engine, and {} does not", link.adapter);
+    };
     Ok(Box::new(ShadowOptions { engine, ..ShadowOptions::default() }))
 }
 

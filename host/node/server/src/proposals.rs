@@ -23,7 +23,9 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         let mut drains_since = None;
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
-            drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
+            if member_state != Some(MemberState::Leaving) {
+                drains_since = None;
+            }
             // Committing `Left` stops this node from serving requests. Delay it by `drain`, so that load balancers
             // first see that the node is not ready.
             let waits = matches!(entry, Entry::Left { .. })

@@ -207,9 +207,11 @@ impl Rebuilder {
                 has_damaged_stores = false;
                 self.remove_damaged_stores().await;
             }
-            let outcome = match due_order(handle, &state).filter(|_| !self.lifecycle.is_draining()) {
-                Some(order) => self.order_in_turn(handle, state, order, &mut turn).await.map(Some),
-                None => Ok(None),
+            let outcome = match due_order(handle, &state) {
+                Some(order) if !self.lifecycle.is_draining() => {
+                    self.order_in_turn(handle, state, order, &mut turn).await.map(Some)
+                }
+                _ => Ok(None),
             };
             let held = outcome.as_ref().err().map(|brake| Arc::new(brake.to_string()));
             if let (Some(why), None) = (&held, self.lifecycle.rebuild_held.swap(held.clone())) {

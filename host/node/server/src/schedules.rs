@@ -81,8 +81,8 @@ impl Scheduler {
             None => schedule.is_due(wall_ms()) || has_warning(state, target),
         };
         let next = state.backups.schedules.iter().filter(needs_turn);
-        let next = next.min_by_key(|(_, schedule)| schedule.last.as_ref().map(|last| last.began_ms));
-        next.filter(|_| self.is_leader()).map(|(target, _)| target.as_str())
+        let (target, _) = next.min_by_key(|(_, schedule)| schedule.last.as_ref().map(|last| last.began_ms))?;
+        self.is_leader().then_some(target.as_str())
     }
 
     async fn take_turn(&mut self, state: &State, target: &str) {
@@ -104,7 +104,7 @@ impl Scheduler {
         }
         let earlier = self.pauses.remove(target);
         let pauses = outcome.is_err() || has_warning(&self.state(), target);
-        if let Some(settings) = settings_of(state, target).filter(|_| pauses) {
+        if pauses && let Some(settings) = settings_of(state, target) {
             let earlier = earlier.filter(|pause| pause.is_after_failure == outcome.is_err());
             let mut backoff = earlier.map_or(Backoff::new(PAUSE_MIN, PAUSE_MAX), |pause| pause.backoff);
             let until = Instant::now() + backoff.next_pause();

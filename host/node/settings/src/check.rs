@@ -206,9 +206,9 @@ fn check_log_level(level: &str) -> Result<(), String> {
     let mut words = level.split(',').map(str::trim);
     let has_level = words.clone().any(is_level);
     let is_plain_word = |word: &&str| !["", "mks"].contains(word) && word.chars().all(char::is_alphabetic);
-    match words.find(is_plain_word).filter(|_| !has_level) {
-        Some(word) => Err(format!("no level is named {word}; for a module, write {word}=trace")),
-        None => EnvFilter::builder().parse(level).map(drop).map_err(|error| error.to_string()),
+    match words.find(is_plain_word) {
+        Some(word) if !has_level => Err(format!("no level is named {word}; for a module, write {word}=trace")),
+        _ => EnvFilter::builder().parse(level).map(drop).map_err(|error| error.to_string()),
     }
 }
 

@@ -25,7 +25,7 @@ impl Config {
 
     /// Finds the ports that other machines could use without TLS.
     pub(super) fn plain_port_complaints(&self) -> Vec<Complaint> {
-        let ports = self.security_settings().plain_ports().filter(|_| !self.security.insecure);
+        let ports = if self.security.insecure { None } else { self.security_settings().plain_ports() };
         let reason = |ports| {
             format!(
                 "is false, but other machines could reach {ports} without TLS. Require TLS in [tls] (`mks cert init`; \

@@ -68,7 +68,9 @@ impl Config {
     pub fn overruled_by(&self, state: &State) -> Vec<String> {
         let Node { id, zone, weight, .. } = &self.node;
         let mut out = Vec::new();
-        if let Some(member) = state.members.get(id).filter(|_| state.ring.is_some()) {
+        if let Some(member) = state.members.get(id)
+            && state.ring.is_some()
+        {
             if !zone.is_empty() && *zone != member.zone {
                 let kept = &member.zone;
                 let id = id.0;

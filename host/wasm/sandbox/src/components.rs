@@ -217,8 +217,10 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
 
 /// Parses the content hash from a component's file name.
 fn hash_from_name(path: &Path) -> Option<ResolverHash> {
-    let is_ours = path.extension().is_some_and(|extension| extension == EXTENSION);
-    let hash = path.file_stem().filter(|_| is_ours).and_then(|stem| blake3::Hash::from_hex(stem.to_str()?).ok())?;
+    if path.extension()? != EXTENSION {
+        return None;
+    }
+    let hash = blake3::Hash::from_hex(path.file_stem()?.to_str()?).ok()?;
     Some(ResolverHash(*hash.as_bytes()))
 }
 

@@ -178,7 +178,9 @@ impl Inspector {
             .collect();
         let answer = inspect.call_rows(&mut *store, argument, &passed);
         let answer = answer.map_err(|error| self.engine.call_error(deadline, &*store, &error))?;
-        if let Some(idle) = self.idle.as_ref().filter(|_| instance.store.data().grown_bytes() <= IDLE_BYTES_MAX) {
+        if let Some(idle) = &self.idle
+            && instance.store.data().grown_bytes() <= IDLE_BYTES_MAX
+        {
             idle.keep(self.hash, instance);
         }
         let refused =

@@ -190,7 +190,7 @@ impl Toolchain {
         let mut cargo = self.cargo_build(root, target_dir);
         cargo.env("RUSTC_WRAPPER", wrapper).env("MKS_PLUGIN_DIRECTORY", root);
         cargo.env("MKS_PLUGIN_CRATES", cargo_home().unwrap_or_default());
-        let libc = debian_libc().filter(|_| self.build_std && self.target == Target::Wasi);
+        let libc = if self.build_std && self.target == Target::Wasi { debian_libc() } else { None };
         cargo.env("MKS_PLUGIN_LIBC", libc.unwrap_or_default());
         Ok(Build { cargo, _lock: lock })
     }

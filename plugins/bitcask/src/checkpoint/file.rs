@@ -147,7 +147,10 @@ pub(crate) fn load(
             ([LEAVES], false) => {
                 let [table] = field(body)?;
                 while !body.is_empty() {
-                    index.append(table, &Leaf::read(body).filter(|_| table < index.tables()).ok_or_else(damaged)?);
+                    match Leaf::read(body) {
+                        Some(leaf) if table < index.tables() => index.append(table, &leaf),
+                        _ => return Err(damaged()),
+                    }
                 }
                 Limits::check_fits(index, limits.replay)?;
             }

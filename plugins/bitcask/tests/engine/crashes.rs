@@ -99,12 +99,16 @@ impl History {
             other => _ = unless_full(self.node.maintain(300 << self.random.below(4), other < 56)),
         }
         let states = self.check_power_cuts();
-        if let Some(state) = self.random.pick(&states).filter(|_| self.random.one_in(40)) {
-            let disk = if self.random.one_in(2) { state.killed() } else { state.without_power(&mut self.random) };
-            return Self::start(self.random, &disk, self.allowed);
+        match self.random.pick(&states) {
+            Some(state) if self.random.one_in(40) => {
+                let disk = if self.random.one_in(2) { state.killed() } else { state.without_power(&mut self.random) };
+                Self::start(self.random, &disk, self.allowed)
+            }
+            _ => {
+                self.allowed.truncate(self.allowed.len() - usize::from(is_refused));
+                self
+            }
         }
-        self.allowed.truncate(self.allowed.len() - usize::from(is_refused));
-        self
     }
 }
 

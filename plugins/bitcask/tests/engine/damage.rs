@@ -108,7 +108,7 @@ fn an_unreadable_sector_costs_its_value_only_after_many_attempts() {
         let mut node = filled(&Disk::default());
         let (expected, file) = (node.contents(), node.disk.named(".seg").remove(2));
         node.disk.state().unreadable = Some((file.clone(), 64..128));
-        let failures = (0..500).filter(|_| node.maintain(500, true).is_err()).take(heals_after).count();
+        let failures = (0..500).map(|_| node.maintain(500, true)).filter(Result::is_err).take(heals_after).count();
         assert_eq!(failures, heals_after.min(60));
         node.disk.state().unreadable = None;
         clean_away(&mut node, &file);

@@ -31,7 +31,7 @@ fn allows(wrapper: &[&str], test: &str) -> bool {
 fn children(parent: u64) -> Vec<u64> {
     let child = |stat: String| {
         let is_child = stat.rsplit_once(") ")?.1.split(' ').nth(1)? == parent.to_string();
-        stat.split(' ').next()?.parse().ok().filter(|_| is_child)
+        if is_child { stat.split(' ').next()?.parse().ok() } else { None }
     };
     let stats = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path().join("stat"));
     stats.filter_map(|path| child(fs::read_to_string(path).ok()?)).collect()

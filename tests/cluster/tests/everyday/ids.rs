@@ -105,7 +105,9 @@ async fn assert_burst_counts_once(victim: Option<u64>) {
             Err(error) if victim.is_some() => unknown += usize::from(error.may_have_happened()),
             Err(error) => panic!("{error}"),
         }
-        if let Some(victim) = victim.filter(|_| calls.len() == CALLS - CALLS / 3) {
+        if let Some(victim) = victim
+            && calls.len() == CALLS - CALLS / 3
+        {
             cluster.node_mut(victim).kill();
         }
     }

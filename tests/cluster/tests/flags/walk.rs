@@ -194,8 +194,10 @@ fn every_command_reads_each_flag_that_its_help_shows() {
             let files = unused.get(declared).unwrap_or_else(|| panic!("no source declares `mks {command} {flag}`"));
             unread.extend(files.iter().map(|file| format!("{}: the field of {flag} is not used", file.display())));
             let wrong = WRONG_VALUES.iter().find(|(wrong, _)| wrong.split(' ').next() == Some(flag));
-            let wrong = wrong.filter(|_| !CHECKED_ONLY_IN_SOURCES.contains(&format!("{command} {flag}").as_str()));
             let Some((wrong, error)) = wrong else { continue };
+            if CHECKED_ONLY_IN_SOURCES.contains(&format!("{command} {flag}").as_str()) {
+                continue;
+            }
             let valid = arguments(&command, shown_flags(repository_help).any(|shown| shown == flag));
             let arguments = with_wrong_value(&valid.unwrap_or_else(|| required_arguments(&help)), flag, wrong);
             let output = shell.mks(&format!("{command} {arguments}").replace("CLOSED", &closed));

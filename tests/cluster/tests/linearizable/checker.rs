@@ -96,7 +96,10 @@ impl Register {
         {
             (*unknown, self.revision) = (Some(revision), revision);
         }
-        let known = |value| self.stored.filter(|_| value == OMITTED).map_or(value, |(stored, _)| stored);
+        let known = |value| match self.stored {
+            Some((stored, _)) if value == OMITTED => stored,
+            _ => value,
+        };
         self.stored == seen.map(|(value, revision)| (known(value), Some(revision)))
     }
 

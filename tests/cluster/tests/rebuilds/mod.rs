@@ -67,7 +67,7 @@ async fn wait_whole(cluster: &Cluster, id: u64) {
     let address = cluster.node(id).client_address().to_string();
     let answer = |command| {
         let output = mks(&["--addr", &address, "--json", command]);
-        serde_json::from_slice::<serde_json::Value>(&output.stdout).ok().filter(|_| output.status == 0)
+        if output.status == 0 { serde_json::from_slice::<serde_json::Value>(&output.stdout).ok() } else { None }
     };
     let is_whole = async |cluster: &Cluster| {
         let is_clean = |scrub: serde_json::Value| ["damaged", "unreadable"].iter().all(|kind| scrub[kind] == 0);

@@ -67,11 +67,11 @@ impl Columns {
         let value = chosen(&options.value, options.value_name())?;
         let sort = options.sort_name().map(|name| chosen(&options.sort, name)).transpose()?.flatten();
         ensure!(sort.is_some() || !options.decodes(PutField::Sort), "{NO_SORT_KEY}");
-        let [expires, encoding] = ["expires_ms", "encoding"].map(|name| named(name).filter(|_| !options.whole));
+        let [expires, encoding] = if options.whole { [None, None] } else { ["expires_ms", "encoding"].map(named) };
         let has_states = options.is_for_export() && value.is_none() && named("state").is_some() && encoding.is_some();
-        let data_type = named("data_type").filter(|_| has_states);
+        let data_type = if has_states { named("data_type") } else { None };
         let value = if data_type.is_some() { named("state") } else { value };
-        let partial = named(PARTIAL).filter(|_| options.is_for_export() && encoding.is_some());
+        let partial = if options.is_for_export() && encoding.is_some() { named(PARTIAL) } else { None };
         let is_free = |at: usize| count == 2 && ![sort, expires, encoding].contains(&Some(at));
         let (key, value) = match (key, value) {
             (Some(key), _) if options.whole => (key, None),
@@ -159,7 +159,7 @@ impl Columns {
     fn cell(&self, row: &ByteRecord, at: usize) -> Result<Bytes, String> {
         let cell = row.get(at).ok_or_else(|| format!("has {} cells, and column {} is missing", row.len(), at + 1))?;
         std::str::from_utf8(cell).map_err(|_| NOT_TEXT.to_owned())?;
-        let cell = cell.strip_prefix(b" ").filter(|_| self.spaced && at > 0).unwrap_or(cell);
+        let cell = if self.spaced && at > 0 { cell.strip_prefix(b" ").unwrap_or(cell) } else { cell };
         if self.spaced && cell.starts_with(b"\"") {
             return Err("has a space before a quote, so its cells can't be told apart. Remove the space".to_owned());
         }

@@ -133,7 +133,7 @@ impl AdminService {
         let state = self.committed_state();
         let restore = state.restore_of(closed, id)?;
         // The keyspace is closed, so no client's put can come before its validator.
-        let validator = validator.filter(|_| state.validator(closed).is_none());
+        let validator = if state.validator(closed).is_none() { validator } else { None };
         if restore.is_new && (validator.is_some() || rule.is_some() && !state.copies_rules.contains_key(&closed)) {
             let keyspace = Some(v1::KeyspaceDefinition { name: name.clone(), validator, ..Default::default() });
             self.commit_alteration(v1::AlterKeyspaceRequest { keyspace, ..Default::default() }, rule, sign).await?;

@@ -206,7 +206,9 @@ impl AdminService {
             changes.validator.as_deref().map_or(Ok(present.clone()), |name| find_validator(&self.handle, name))?;
         let keyspace = changed_keyspace(&self.handle, state, current, wanted, changes.clone())?;
         let rule = copies_rule(state, &keyspace, state.copies_rules.get(&id).copied().or(first_rule), &changes);
-        if let Some((_, new)) = validator.as_ref().filter(|_| validator != present) {
+        if let Some((_, new)) = &validator
+            && validator != present
+        {
             state.check_validator(&keyspace, *new)?;
         }
         if !request.reset_parameters {

@@ -75,14 +75,16 @@ pub(super) fn copies_rule(
     present: Option<CopiesRule>,
     asked: &KeyspaceDefinition,
 ) -> Option<CopiesRule> {
-    let rule = match present {
+    if state.level < COPIES_RULES_LEVEL {
+        return None;
+    }
+    match present {
         _ if asked.n.or(asked.regions).is_some() => Some(CopiesRule::Chosen),
         Some(CopiesRule::Follows { r, w }) if !keyspace.is_linearizable() => {
             Some(CopiesRule::Follows { r: asked.r.map_or(r, |_| keyspace.r), w: asked.w.map_or(w, |_| keyspace.w) })
         }
         unchanged => unchanged,
-    };
-    rule.filter(|_| state.level >= COPIES_RULES_LEVEL)
+    }
 }
 
 /// Completes a plugin's bare name with the version that `known` uses. Other installed versions would make the name

@@ -56,9 +56,10 @@ impl AdminService {
     fn check_can_lower(&self, state: &State, plan: &Plan) -> Result<(), Fault> {
         let falls = |(id, _, after): &(KeyspaceId, u8, u8)| *after < state.copies_max(*id);
         let is_down = |node: &&NodeId| state.owns_anything(**node) && !self.seems_alive(state, **node);
-        let Some(node) = state.members.keys().find(is_down).filter(|_| plan.changes_of_n.iter().any(falls)) else {
+        let Some(node) = state.members.keys().find(is_down) else { return Ok(()) };
+        if !plan.changes_of_n.iter().any(falls) {
             return Ok(());
-        };
+        }
         let message = format!(
             "this change lowers the number of copies, which requires all members to be up, but {node} is down. Nothing \
              was changed; start {node}, or replace it"

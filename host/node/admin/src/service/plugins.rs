@@ -282,7 +282,7 @@ pub(super) fn find_plugin(state: &State, name: &str) -> Result<(ResolverHash, Pl
 
 fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
     let (calls, conflicts, failures) = plugins.stats(hash);
-    let laws = plugins.law_report(hash).filter(|_| plugin.role != Role::Inspector).map(laws_to_wire);
+    let laws = if plugin.role == Role::Inspector { None } else { plugins.law_report(hash).map(laws_to_wire) };
     let mut here =
         PluginHere { calls, conflicts, failures, laws, remarks: plugins.remarks(hash), ..PluginHere::default() };
     match plugins.local(hash) {

@@ -42,7 +42,10 @@ impl AdminService {
         };
         let mut keyspaces = Vec::new();
         for (id, keyspace) in &state.keyspaces {
-            let Some(estimate) = sample.keyspaces.get(id).filter(|_| is_visible(&keyspace.name)) else { continue };
+            let Some(estimate) = sample.keyspaces.get(id) else { continue };
+            if !is_visible(&keyspace.name) {
+                continue;
+            }
             let is_purged = handle.probes.why_kept(&handle.plugins, &state, *id).await.is_none();
             let totals = estimate.cluster;
             keyspaces.push(KeyspaceUsage {

@@ -35,7 +35,7 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
     if let Some((identity, _)) = known.as_ref().filter(|(identity, _)| identity.node != node) {
         return Err(StartError::OtherNode { directory_of: identity.node, node });
     }
-    let own_vote = options.directory.as_deref().and_then(Acknowledged::read).filter(|_| known.is_some());
+    let own_vote = if known.is_some() { options.directory.as_deref().and_then(Acknowledged::read) } else { None };
     let mut addresses = peers(node, &options.join, known.as_ref().map(|(_, applied)| &*applied.state));
     addresses.remove(&options.addresses.peer);
     let known =

@@ -137,7 +137,10 @@ async fn next_entry(core: &SharedLog, state: &Arc<State>, seen: &LeaderObservati
     }
     let joining = state.members.iter().find(|(_, member)| member.state == MemberState::Joining);
     // Only an operator knows the region of a new node.
-    if let Some((&node, _)) = joining.filter(|_| options.auto_accept && !state.regions.exist()) {
+    if let Some((&node, _)) = joining
+        && options.auto_accept
+        && !state.regions.exist()
+    {
         return Some(Entry::Change { request: ChangeRequest::Accept { node }, seen: None });
     }
     if state.has_due() && seen.asked.1.elapsed() >= CHANGE_DEBOUNCE {
@@ -202,7 +205,7 @@ fn next_change(
     // Don't add Raft learners while a join request is being handled. The join handler itself adds the joining node as a
     // learner.
     let none_joins = core.admissions.try_lock().is_ok();
-    if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
+    if none_joins && let Some((node, member)) = state.members.iter().find(left_out) {
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
         return Some((ChangeMembers::AddNodes(learner), format!("{node} follows the epoch log")));
     }

@@ -393,7 +393,7 @@ pub(super) fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Resp
 /// value without a revision, the route's screen decides that.
 fn raw_if(found: GetResponse, headers: &HeaderMap, kind: &'static str) -> Result<Response, Refusal> {
     let revision = found.version.as_ref().map_or(0, |version| version.revision);
-    let conditions = Conditions::of_read(headers).filter(|_| revision != 0);
+    let conditions = if revision == 0 { None } else { Conditions::of_read(headers) };
     match conditions.map_or(ConditionVerdict::Holds, |conditions| conditions.verdict(Some(revision))) {
         ConditionVerdict::Holds => Ok(raw_value_response(found, kind)),
         ConditionVerdict::NotModified => Ok(not_modified(raw_value_response(found, kind))),

@@ -39,7 +39,7 @@ pub(crate) async fn screen(
         if !matches!(*request.method(), Method::PUT | Method::POST | Method::PATCH) {
             expect_no_body(&handle, std::mem::take(request.body_mut())).await?;
         }
-        let conditions = Conditions::of_read(request.headers()).filter(|_| is_read);
+        let conditions = if is_read { Conditions::of_read(request.headers()) } else { None };
         let response = next.run(request).await;
         match conditions {
             Some(conditions) => judge_untagged(&conditions, response),

@@ -50,7 +50,9 @@ impl Reconciler {
             }
             let is_current = state.plugins.contains_key(&hash) || self.current_types.contains(&(hash, state.level));
             let correction = if is_current { None } else { self.correction(keyspace, state.level).await };
-            self.current_types.extend(Some((hash, state.level)).filter(|_| !is_current && correction.is_none()));
+            if !is_current && correction.is_none() {
+                self.current_types.insert((hash, state.level));
+            }
             let resolver_hash = correction.unwrap_or(hash);
             let role = match keyspace.role {
                 Role::DataType => self.plugins.role_of_type(resolver_hash),

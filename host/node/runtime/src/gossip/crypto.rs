@@ -131,7 +131,10 @@ fn cluster_prefix(cluster: u128) -> [u8; 8] {
 /// The sender that a datagram names, if it has the form of gossip. Without the id of its cluster, nothing proves that.
 pub(super) fn claimed_sender(datagram: &[u8]) -> Option<NodeId> {
     let has_form = datagram.len() >= HEADER + TAG && datagram[0] == VERSION;
-    Some(NodeId(u64::from_be_bytes(datagram.get(SENDER).filter(|_| has_form)?.try_into().ok()?)))
+    if !has_form {
+        return None;
+    }
+    Some(NodeId(u64::from_be_bytes(datagram.get(SENDER)?.try_into().ok()?)))
 }
 
 /// Encrypts outgoing gossip datagrams and assigns their sequence numbers. A process must have only one encryptor per

@@ -59,7 +59,10 @@ impl<'a> Authorization<'a> {
         if scheme.eq_ignore_ascii_case("bearer") {
             return Some(Self::Bearer(rest.trim()));
         }
-        let pair = STANDARD.decode(rest.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+        let pair = STANDARD.decode(rest.trim()).ok()?;
         let (user, password) = std::str::from_utf8(&pair).ok()?.split_once(':')?;
         Some(Self::Basic { user: user.to_owned(), password: password.to_owned() })
     }
@@ -84,7 +87,7 @@ impl NewToken {
 #[must_use]
 pub fn token_id(text: &str) -> Option<u64> {
     let id = text.strip_prefix("mks2.").and_then(|rest| rest.split('.').next()).unwrap_or(text);
-    u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)
+    if id.len() == 16 { u64::from_str_radix(id, 16).ok() } else { None }
 }
 
 /// Signs login tokens, and verifies login tokens and API tokens.

@@ -95,7 +95,8 @@ mod tests {
         let admits = |user, ms| rates.admit(user, limits, one, begun + Duration::from_millis(ms)).is_ok();
         assert_eq!((0..10_005).filter(|ms| admits("ada", *ms)).count(), 1_100);
         assert!(admits("bob", 10_004) && !admits("ada", 10_004));
-        assert_eq!((0..500).filter(|_| admits("ada", 99_000)).count(), 100, "an idle user saves up one second");
+        let admitted: u32 = (0..500).map(|_| u32::from(admits("ada", 99_000))).sum();
+        assert_eq!(admitted, 100, "an idle user saves up one second");
     }
 
     #[test]

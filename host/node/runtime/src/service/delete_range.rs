@@ -42,7 +42,10 @@ pub async fn delete_page(
     }
     let delete = |Item { partition_key, sort_key, record, .. }| BatchItem {
         key: Some(Key { keyspace: keyspace.clone(), partition_key, sort_key }),
-        context: record.filter(|_| needs_contexts).map(|record| record.context).unwrap_or_default(),
+        context: match record {
+            Some(record) if needs_contexts => record.context,
+            _ => Bytes::new(),
+        },
         ..BatchItem::default()
     };
     let batch = BatchRequest { items: page.items.into_iter().map(delete).collect(), options };

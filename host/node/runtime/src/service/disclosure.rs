@@ -63,9 +63,9 @@ impl Disclosure {
         let mut bytes_left = self.bytes_max;
         for (part, value) in current_values(reply) {
             let is_shown = self.shown.get(part) == Some(&true);
-            match value.as_ref().filter(|_| is_shown).and_then(|value| bytes_left.checked_sub(value.len())) {
-                Some(rest) => bytes_left = rest,
-                None => *value = None,
+            match value {
+                Some(bytes) if is_shown && bytes.len() <= bytes_left => bytes_left -= bytes.len(),
+                _ => *value = None,
             }
         }
         match reply {

@@ -253,7 +253,10 @@ impl Handle {
 
     /// The store and cluster state from which keyspace sizes are estimated. `None` until the node serves requests.
     pub fn usage_source(&self) -> Option<SamplingInput> {
-        let opened = self.lifecycle.opened.get().filter(|_| self.lifecycle.is_running())?;
+        let opened = self.lifecycle.opened.get()?;
+        if !self.lifecycle.is_running() {
+            return None;
+        }
         let batches = self.store_stats().batches;
         Some(SamplingInput {
             node: self.node,

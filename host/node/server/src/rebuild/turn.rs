@@ -37,7 +37,9 @@ impl Turn {
         }
         let view = handle.view.load_full();
         let down = view.peers.iter().find(|peer| state.has_living(peer.node) && !(peer.alive && peer.linked));
-        if let Some(down) = down.filter(|_| !is_requested) {
+        if let Some(down) = down
+            && !is_requested
+        {
             return Err(Brake::MemberDown { node, down: down.node });
         }
         let change = RebuildChange::TakeTurn { node, is_stuck: other.is_some() };
@@ -46,16 +48,20 @@ impl Turn {
 
     /// Whether the rebuild of `other` makes no progress. It may need records that this node can't read.
     async fn is_stuck(&mut self, handle: &Handle, state: &State, other: NodeId) -> bool {
-        let Some(rebuild) = state.rebuilds.running(other).filter(|_| !state.rebuilds.turns.contains(&other)) else {
+        if state.rebuilds.turns.contains(&other) {
             return false;
-        };
+        }
+        let Some(rebuild) = state.rebuilds.running(other) else { return false };
         if blocks_rebuilds(handle) {
             return true;
         }
         let left = rebuild.waits.len();
         let earlier = self.awaited.filter(|(node, then, _)| (*node, *then) == (other, left));
         let waited = self.awaited.insert(earlier.unwrap_or((other, left, Instant::now()))).2.elapsed();
-        let Some(member) = state.members.get(&other).filter(|_| waited >= FAILING_MAX) else { return false };
+        if waited < FAILING_MAX {
+            return false;
+        }
+        let Some(member) = state.members.get(&other) else { return false };
         let warnings = handle.reports.report(&member.addresses.peer).await.map(|report| report.warnings);
         waited >= SILENT_MAX || warnings.iter().flatten().any(|warning| warning.code == Code::MoveFails.word())
     }

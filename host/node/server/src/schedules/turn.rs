@@ -112,9 +112,10 @@ impl<'a> ScheduleTurn<'a> {
 
     /// The schedule's last backup, unless a new one is due, or would have a keyspace that the last one lacks.
     async fn sufficient_backup(&self, repository: &Repository) -> anyhow::Result<Option<FinishedBackup>> {
-        let Some(last) = self.schedule.last.as_ref().filter(|_| !self.schedule.is_due(wall_ms())) else {
+        let Some(last) = &self.schedule.last else { return Ok(None) };
+        if self.schedule.is_due(wall_ms()) {
             return Ok(None);
-        };
+        }
         let mut lacking = match repository.manifest(&last.name).await {
             Ok(manifest) => manifest.lacking,
             Err(error) if error.is_of_one_file() || error.kind() == ErrorKind::NoBackup => return Ok(None),

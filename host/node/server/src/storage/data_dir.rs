@@ -91,7 +91,8 @@ fn user_name(id: u32) -> String {
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name = users.lines().find_map(|line| {
         let mut fields = line.split(':');
-        fields.next().filter(|_| fields.nth(1).is_some_and(|number| number.parse() == Ok(id)))
+        let (name, number) = (fields.next()?, fields.nth(1)?);
+        (number.parse() == Ok(id)).then_some(name)
     });
     name.map_or_else(|| format!("'#{id}'"), str::to_owned)
 }

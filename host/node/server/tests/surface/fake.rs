@@ -393,7 +393,7 @@ impl FakeEventLoop {
         }
         let more = rows.len() > listing.limit as usize;
         rows.truncate(listing.limit as usize);
-        let rest = rows.last().filter(|_| more).map(|(engine_key, _)| listing.span.after(engine_key));
+        let rest = if more { rows.last().map(|(engine_key, _)| listing.span.after(engine_key)) } else { None };
         let found = |(_, key): &(Bytes, &Key)| {
             let versions = self.versions(key).unwrap_or_default();
             let value_bytes = versions.iter().map(|version| version.value_bytes() as u64).sum();

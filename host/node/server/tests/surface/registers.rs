@@ -48,7 +48,10 @@ impl Registers {
     pub(crate) fn reply(&mut self, request: &Request) -> Option<Reply> {
         let mut is_linearizable = false;
         request.operation.for_each_access(|access| is_linearizable |= access.keyspace.0 >= FIRST_ID);
-        Some(match Some(&request.operation).filter(|_| is_linearizable)? {
+        if !is_linearizable {
+            return None;
+        }
+        Some(match &request.operation {
             Operation::Put { key, value } | Operation::PutState { key, state: value } => {
                 self.write(key, Some(value.clone()), request.condition)
             }

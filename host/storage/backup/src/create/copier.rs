@@ -217,7 +217,7 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
         let (partition, buckets) = (PartitionId(reading.partition), &sections[0].buckets);
         let mut start = partition.bucket_start(buckets.start);
         for (at, run) in sections.iter().enumerate() {
-            let end = run.section_end.clone().filter(|_| at + 1 < sections.len());
+            let end = if at + 1 < sections.len() { run.section_end.clone() } else { None };
             let end = end.map_or_else(|| partition.bucket_start(buckets.end), Bytes::from);
             reading.section = Some(std::mem::replace(&mut start, end.clone())..end);
             let stored = if self.has_runs(slice::from_ref(run)) {
@@ -300,7 +300,9 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
             (first.span.start, first.span.end) = (start, end);
         }
         let mut next = Some(first);
-        while let Some(pack) = next.filter(|_| !sink.has_given_up()) {
+        while let Some(pack) = next
+            && !sink.has_given_up()
+        {
             let Some(page) = self.pack(&reading.what, &pack).await? else { return Ok(None) };
             if page.rest.as_ref().is_some_and(|rest| *rest <= pack.span.start) {
                 return Err(wrong_answer(&reading.what));

@@ -57,7 +57,7 @@ impl ManifestDraft {
         let is_unknown = |name: &&String| catalog.keyspaces.iter().all(|other| other.name != **name);
         let absent = |name: &String| Lacking { keyspace: name.clone(), reason: "it does not exist".into() };
         let lacking: Vec<Lacking> = chosen.iter().filter(is_unknown).map(absent).collect();
-        if let Some(keyspace) = chosen.iter().chain(&options.except).find(is_unknown).filter(|_| !is_scheduled) {
+        if !is_scheduled && let Some(keyspace) = chosen.iter().chain(&options.except).find(is_unknown) {
             let problem = format!("the cluster has no keyspace \"{}\"", shown(keyspace));
             return Err(Error::invalid(problem, "`mks keyspace list` shows the names"));
         }
@@ -175,9 +175,11 @@ impl ManifestDraft {
                 slice: KeyspaceSlice { keyspace: definition.id, clock, ..KeyspaceSlice::default() },
                 is_current: false,
             };
-            for run in runs.into_iter().filter(|_| ids.contains(&definition.id)) {
-                let entry = self.entries.entry((run.partition, definition.id)).or_insert_with(|| empty.clone());
-                entry.slice.runs.push(run);
+            if ids.contains(&definition.id) {
+                for run in runs {
+                    let entry = self.entries.entry((run.partition, definition.id)).or_insert_with(|| empty.clone());
+                    entry.slice.runs.push(run);
+                }
             }
         }
     }
@@ -381,7 +383,7 @@ impl ManifestDraft {
             bytes_reused: 0,
             keyspaces,
             plugins: self.catalog.plugins.iter().filter_map(plugin).collect(),
-            users: self.catalog.users.clone().filter(|_| is_encrypted),
+            users: if is_encrypted { self.catalog.users.clone() } else { None },
             lacking: self.lacking.clone(),
             validators: self.validators().collect(),
             pages: None,

@@ -64,9 +64,10 @@ impl RecordSink for RunPatcher {
 impl RunPatcher {
     /// Reads the index of `run`, and compares it with an owner's `digests`. Returns `None` if the run can't be patched.
     pub(crate) async fn begin(files: &Files, run: &StoredRun, digests: &[(u16, u128)]) -> Result<Option<Self>> {
-        let Some(patching) = run.patching.as_ref().filter(|_| run.patches().len() < PATCHES_MAX) else {
+        let Some(patching) = &run.patching else { return Ok(None) };
+        if run.patches().len() >= PATCHES_MAX {
             return Ok(None);
-        };
+        }
         let changes = match &patching.patched {
             Some(patched) => read_index(files, patched.index_changes).await?,
             None => Some(IndexChanges::default()),

@@ -34,9 +34,10 @@ impl Retention {
     /// The rules count only the backups that have a keyspace, for each keyspace. So backups that lack it don't push
     /// its history out. Of a keyspace that the newest backup was not asked for, only the last backup stays.
     pub(crate) fn kept<'a>(self, backups: &[&'a Summary]) -> BTreeSet<&'a str> {
-        let Some(newest) = backups.last().filter(|_| self != Self::default()) else {
+        if self == Self::default() {
             return backups.iter().map(|backup| backup.name.as_str()).collect();
-        };
+        }
+        let Some(newest) = backups.last() else { return BTreeSet::new() };
         let mut kept = self.kept_of(backups);
         // A keyspace that is dropped and created again has its old name, but a new id.
         let keyspaces: BTreeMap<u32, &String> =

@@ -58,7 +58,7 @@ impl ObjectId {
     /// Parses a path below [`OBJECTS`].
     pub(crate) fn of_listed(name: &str) -> Option<Self> {
         let (folder, hex) = name.split_once('/')?;
-        Self::parse(hex).filter(|_| folder.len() == 2 && hex.starts_with(folder))
+        if folder.len() == 2 && hex.starts_with(folder) { Self::parse(hex) } else { None }
     }
 }
 

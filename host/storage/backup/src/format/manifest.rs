@@ -132,7 +132,7 @@ impl StoredRun {
 /// The part of an appendix that belongs to `runs`. It is empty if no run has an index.
 pub(crate) fn patching_of<'a>(runs: impl Iterator<Item = &'a StoredRun> + Clone) -> Vec<Option<Patching>> {
     let is_needed = runs.clone().any(|run| run.patching.is_some());
-    runs.filter(|_| is_needed).map(|run| run.patching.clone()).collect()
+    if is_needed { runs.map(|run| run.patching.clone()).collect() } else { Vec::new() }
 }
 
 /// Undoes [`patching_of`]. Returns `None` if the numbers of runs differ.

@@ -27,7 +27,7 @@ async fn a_backup_holds_records_definitions_and_plugins_and_only_an_encrypted_on
         assert_eq!(manifest, created.manifest);
         assert_eq!(manifest.summary().keyspaces, catalog.keyspaces);
         assert_eq!((manifest.cluster, manifest.partition_bits, manifest.hints), (CLUSTER, 2, 5));
-        assert_eq!(manifest.users, catalog.users.filter(|_| key.is_some()));
+        assert_eq!(manifest.users, if key.is_some() { catalog.users } else { None });
         assert_eq!((manifest.bytes_sent, manifest.bytes_reused), (manifest.totals().stored_bytes, 0));
         let carts = manifest.keyspace("carts").unwrap();
         assert_eq!((carts.totals().records, carts.totals().living, carts.highest_clock().0), (3, 1, 303));

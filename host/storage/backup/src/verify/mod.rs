@@ -155,8 +155,11 @@ impl Repository {
     /// Finds all damaged objects of a piece whose read has failed with `error`.
     async fn damage_of(&self, piece: &Piece, error: Error) -> Result<Vec<Damage>> {
         let blamed = damage(piece.patches.last().unwrap_or(&piece.object), records_of(piece), error)?;
+        if piece.patches.is_empty() {
+            return Ok(vec![blamed]);
+        }
         let mut found = Vec::new();
-        for object in objects_of(piece).filter(|_| !piece.patches.is_empty()) {
+        for object in objects_of(piece) {
             if let Err(error) = self.files.read_object(*object, |_| Ok(())).await {
                 found.push(damage(object, records_of(piece), error)?);
             }

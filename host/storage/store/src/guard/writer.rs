@@ -91,13 +91,15 @@ impl Writer {
         self.health.check_write(self.disk.as_ref())?;
         self.throttle_writer(&mut writer.throttle, bytes)?;
         let began = Instant::now();
-        let beacon =
-            self.disk.as_ref().filter(|_| began.duration_since(writer.last_beacon) >= BEACON_EVERY).map(|disk| {
+        let beacon = match &self.disk {
+            Some(disk) if began.duration_since(writer.last_beacon) >= BEACON_EVERY => {
                 let (number, changes) = disk.beacons.next();
                 batch.extend(changes);
                 writer.last_beacon = began;
-                (disk, number)
-            });
+                Some((disk, number))
+            }
+            _ => None,
+        };
         self.write_both(batch, bytes)?;
         if let Some((disk, number)) = beacon {
             disk.beacons.mark_written(number);
@@ -215,7 +217,8 @@ impl Drop for Writer {
         let closed = self.close().inspect_err(|e| tracing::warn!("the store could not be closed cleanly: {e}"));
         if let Some(shadow) = self.shadow.take() {
             let beacon = self.disk.as_ref().map(|disk| disk.beacons.covered_by_sync());
-            shadow.close(beacon.filter(|_| closed.and(self.health.check_write(self.disk.as_ref())).is_ok()));
+            let is_durable = beacon.is_some() && closed.and(self.health.check_write(self.disk.as_ref())).is_ok();
+            shadow.close(if is_durable { beacon } else { None });
         }
     }
 }

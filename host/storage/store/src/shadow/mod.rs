@@ -337,7 +337,9 @@ impl ShadowShared {
 
     fn compared(&self, compared: RangeComparison) {
         let mut stats = self.stats.lock();
-        if let Some(first) = compared.differing.first().filter(|_| stats.differing == 0) {
+        if let Some(first) = compared.differing.first()
+            && stats.differing == 0
+        {
             tracing::error!("the shadow engine {} differs from the store: {first}", stats.engine);
         }
         stats.compared += compared.entries;

@@ -239,7 +239,10 @@ impl<'a> ShadowWorker<'a> {
     /// Syncs the store's copy to disk, and records that the next start can reuse it. Does nothing unless the store
     /// closed cleanly and all of its existing data has been copied.
     fn close(self, beacon: Option<u64>) -> Result<(), String> {
-        let Some(beacon) = beacon.filter(|_| self.filling.is_none()) else { return Ok(()) };
+        let Some(beacon) = beacon else { return Ok(()) };
+        if self.filling.is_some() {
+            return Ok(());
+        }
         self.engine.sync().map_err(describe)?;
         self.beacons.mark_synced(beacon);
         drop(self.reclaimer);

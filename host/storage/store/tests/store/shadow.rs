@@ -19,8 +19,11 @@ use std::time::{Duration, Instant};
 /// Pairs of a primary engine and a shadow engine. In a binary with only one persistent engine, that engine shadows
 /// itself.
 fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
-    let alone = durable().filter(|_| crate::pairs().next().is_none());
-    crate::pairs().chain(alone.map(|engine| (engine, engine)))
+    let mut pairs: Vec<_> = crate::pairs().collect();
+    if pairs.is_empty() {
+        pairs.extend(durable().map(|engine| (engine, engine)));
+    }
+    pairs.into_iter()
 }
 
 /// Returns options for a store that copies its writes to a second engine. The store checks the two engines for

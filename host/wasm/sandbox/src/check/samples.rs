@@ -59,7 +59,7 @@ pub fn embedded(component: &[u8]) -> Result<Vec<Vec<u8>>, SamplesError> {
 pub fn stripped(component: &[u8]) -> &[u8] {
     let mut section = Vec::new();
     let is_encoded = embedded(component).and_then(|samples| embed(&mut section, &samples)).is_ok();
-    component.strip_suffix(&section[..]).filter(|_| is_encoded).unwrap_or(component)
+    if is_encoded { component.strip_suffix(&section[..]).unwrap_or(component) } else { component }
 }
 
 /// Checks that a component can hold `samples`.

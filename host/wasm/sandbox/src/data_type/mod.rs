@@ -478,13 +478,13 @@ impl DataType {
     /// Decides whether the client or the plugin is to blame for a failed CRDT call. A rejected request is the client's
     /// fault, unless the plugin can't read the stored state either.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
-        let is_refused = matches!(error, DataTypeError::Refused(_));
-        match state.filter(|_| is_refused).map(|state| self.validate(state)) {
-            Some(Err(DataTypeError::Refused(reason))) => {
-                self.refused_stored(format!("it can't read the stored value: {reason}"))
-            }
-            _ => error.into(),
+        if matches!(error, DataTypeError::Refused(_))
+            && let Some(state) = state
+            && let Err(DataTypeError::Refused(reason)) = self.validate(state)
+        {
+            return self.refused_stored(format!("it can't read the stored value: {reason}"));
         }
+        error.into()
     }
 
     /// Converts the error of a call whose input is all from storage, so that the client is not at fault.

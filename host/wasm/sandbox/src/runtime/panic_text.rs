@@ -15,8 +15,10 @@ const BYTES_MAX: usize = 2_000;
 /// Returns the message that a plugin wrote before it trapped with `error`.
 pub(crate) fn panic_text(store: impl AsContext, error: &wasmtime::Error) -> Option<String> {
     // Skip timeouts: a plugin that was interrupted has not written a panic message.
-    let dump =
-        error.downcast_ref::<WasmCoreDump>().filter(|_| !matches!(error.downcast_ref(), Some(Trap::Interrupt)))?;
+    if matches!(error.downcast_ref(), Some(Trap::Interrupt)) {
+        return None;
+    }
+    let dump = error.downcast_ref::<WasmCoreDump>()?;
     dump.memories().iter().find_map(|memory| find(memory.data(&store)))
 }
 

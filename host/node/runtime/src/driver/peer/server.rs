@@ -212,7 +212,7 @@ async fn receive_frames(
         observe_mark(frame.disk_mark);
         let clock = clocks::from_wire(&frame);
         let timing = timing::from_wire(&frame, is_bulk);
-        let sent_us = frame.timing.filter(|_| !is_bulk).map(|timing| timing.sent_us);
+        let sent_us = if is_bulk { None } else { frame.timing.map(|timing| timing.sent_us) };
         let level = frame.level;
         let messages = frame.messages;
         metrics.peer_received(messages.len() as u64);

@@ -113,7 +113,10 @@ impl Steps {
         kind: SpanKind,
         name: impl FnOnce() -> String,
     ) -> Option<Parent> {
-        let parent = parent.filter(|_| self.open.len() < OPEN_MAX)?;
+        let parent = parent?;
+        if self.open.len() >= OPEN_MAX {
+            return None;
+        }
         let span = self.tracer.start(name(), kind, &parent);
         let child = span.as_parent();
         self.open.insert(work, OpenSpan { span, parent, since: Instant::now() });

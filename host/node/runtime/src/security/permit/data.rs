@@ -61,7 +61,10 @@ impl Permit<'_> {
         let limits = self.rights.map(|rights| rights.limits()).unwrap_or_default();
         let is_limited = self.enforces() && limits != RateLimits::default();
         self.caller.is_limited.store(is_limited, Ordering::Relaxed);
-        let Some(user) = self.user().filter(|_| is_limited) else { return Ok(()) };
+        if !is_limited {
+            return Ok(());
+        }
+        let Some(user) = self.user() else { return Ok(()) };
         self.caller.security().rates.admit(user, limits, cost(), Instant::now())
     }
 

@@ -85,7 +85,10 @@ impl<'a> Checker<'a> {
     }
 
     fn start_all(self, requests: &[Request]) -> Result<(), Fault> {
-        self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(requests))
+        match self.permit {
+            Some(permit) if !self.is_preview => permit.start(requests),
+            _ => Ok(()),
+        }
     }
 
     /// Validates and authorizes a put.

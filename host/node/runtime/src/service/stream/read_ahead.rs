@@ -46,7 +46,7 @@ impl Page {
     fn cut(&mut self, listing: &Listing, partition_bits: u8) -> Option<(Span, Self)> {
         let limit = listing.limit as usize;
         let last = self.found.get(limit.checked_sub(1)?)?.key.engine_key(partition_bits);
-        let boundary = after_partition_key(&last).filter(|_| listing.show == Show::PartitionKeys);
+        let boundary = if listing.show == Show::PartitionKeys { after_partition_key(&last) } else { None };
         let boundary = boundary.unwrap_or_else(|| listing.span.after(&last));
         let found = self.found.split_off(limit);
         self.count = limit as u64;

@@ -373,7 +373,7 @@ impl Files for PluginDirectory {
 
     fn rename(&self, name: &str, to: &str) -> Result<(), FileError> {
         check_name(name).and_then(|()| check_name(to))?;
-        let replaced = self.last_link(to).filter(|_| name != to);
+        let replaced = if name == to { None } else { self.last_link(to) };
         let directory = &self.directory.file;
         let mut state = self.state.lock();
         renameat(directory, name, directory, to).map_err(|e| file_error("rename", name, &e.into()))?;

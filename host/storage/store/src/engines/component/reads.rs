@@ -84,7 +84,10 @@ impl Read for PluginView<'_> {
             // Lock the plugin only to fetch a page, so that a slow `visit` does not block other reads and writes.
             let Page { rows, is_last } = self.plugin.lock().page(number, &range, bytes)?;
             let is_done = rows.names().zip(rows.iter()).any(|(key, value)| visit(key, value).is_break()) || is_last;
-            let Some(last) = rows.names().last().filter(|_| !is_done) else { break };
+            if is_done {
+                break;
+            }
+            let Some(last) = rows.names().last() else { break };
             range.skip(last, false);
             bytes = PAGE_BYTES_MAX.min(bytes * PAGE_GROWTH);
         }
@@ -111,7 +114,10 @@ impl LocatingView<'_> {
                     return Ok(());
                 }
             }
-            let Some(last) = keys.names().last().filter(|_| !is_last) else { break };
+            if is_last {
+                break;
+            }
+            let Some(last) = keys.names().last() else { break };
             range.skip(last, is_reverse);
             limit = PAGE_KEYS_MAX.min(limit * PAGE_GROWTH);
         }

@@ -267,7 +267,7 @@ fn create_options(options: &Options, table: Table) -> KeyspaceCreateOptions {
         .max_memtable_size(memtable_bytes(options.memtable(), table))
         .compaction_strategy(Arc::new(levels::strategy(options, table)))
         .data_block_compression_policy(policy)
-        .with_kv_separation(blobs::separation(options, compression).filter(|_| table == Table::Records))
+        .with_kv_separation(if table == Table::Records { blobs::separation(options, compression) } else { None })
 }
 
 /// Runs `work`, which reads fjall's files, and reports a panic as [`StoreError::Corrupt`]. fjall panics on some corrupt

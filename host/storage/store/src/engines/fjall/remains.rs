@@ -95,7 +95,10 @@ impl Read for Remains {
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some((start, end)) = engine::clamp(start, end).filter(|_| table == Table::Records) else { return Ok(()) };
+        if table != Table::Records {
+            return Ok(());
+        }
+        let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
         let journaled: Entries<'_> = Box::new(self.journaled.iter().cloned().map(Ok));
         let merged = Merger::new(self.tables.iter().map(readable_entries).chain([journaled]).collect());
         let mut decided = None;

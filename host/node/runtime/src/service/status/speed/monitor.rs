@@ -84,7 +84,8 @@ impl SpeedMonitor {
 
         let is_stalled = self.stalls[&me].is_raised;
         // A pause also lengthens the calls of the store, so the disk is the last suspect.
-        let slowness = self.slow_link(me, state, &peers).or_else(|| slow_disk(own, &peers).filter(|_| !is_stalled));
+        let slowness =
+            self.slow_link(me, state, &peers).or_else(|| if is_stalled { None } else { slow_disk(own, &peers) });
         self.latest_slowness = slowness.or(self.latest_slowness);
         if self.slow.observe(slowness.is_some(), SLOW) {
             match slowness {
@@ -97,7 +98,7 @@ impl SpeedMonitor {
     pub(crate) fn view(&self) -> SpeedView {
         SpeedView {
             stalled: self.stalls.iter().filter(|(_, alarm)| alarm.is_raised).map(|(node, _)| *node).collect(),
-            slowness: self.latest_slowness.filter(|_| self.slow.is_raised),
+            slowness: if self.slow.is_raised { self.latest_slowness } else { None },
         }
     }
 
