@@ -70,7 +70,7 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
     let is_inherited = |set: &StatefulSet| set.annotations().get(OPERATOR).is_none_or(|its| its != OPERATOR_VERSION);
     seen.inherited = sets.iter().filter(|(_, set)| is_inherited(set)).filter_map(|(number, _)| *number).collect();
     let secrets = Secrets::read(store, seen.nodes()).await?;
-    seen.secrets = secrets.freshness();
+    seen.secrets = secrets.renewals();
     seen.highest = secrets.highest();
     let job_version = observe_backups(store, &mut seen).await?;
 

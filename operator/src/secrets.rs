@@ -3,7 +3,7 @@
 use crate::manifests::target;
 use crate::names::{HIGHEST, MONITOR, STORE, TLS_FILES};
 use crate::resource::{Number, Security, Target};
-use crate::seen::{Freshness, Secret};
+use crate::seen::{Renewal, Secret};
 use crate::store::Store;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
@@ -80,12 +80,9 @@ impl Secrets {
         self.found.get(&Secret::Key).and_then(|key| key.annotations().get(HIGHEST)?.parse().ok()).unwrap_or(0)
     }
 
-    pub(crate) fn freshness(&self) -> BTreeMap<Secret, Freshness> {
+    pub(crate) fn renewals(&self) -> BTreeMap<Secret, Renewal> {
         let is_due = |secret| self.are_managed && secret != Secret::Key && self.is_good(secret) != Some(true);
-        self.found
-            .keys()
-            .map(|&secret| (secret, if is_due(secret) { Freshness::Due } else { Freshness::Fresh }))
-            .collect()
+        self.found.keys().map(|&secret| (secret, if is_due(secret) { Renewal::Due } else { Renewal::NotDue })).collect()
     }
 
     /// Whether a certificate has the current CA and over a third of its lifetime left. Nodes warn of expiry only much

@@ -15,7 +15,7 @@ pub struct Seen {
     /// The id of the cluster in the status.
     pub cluster_id: Option<String>,
     /// The Secrets that exist.
-    pub secrets: BTreeMap<Secret, Freshness>,
+    pub secrets: BTreeMap<Secret, Renewal>,
     /// The highest number of any node that has ever started.
     pub highest: Number,
     /// The Services that exist, by node number. `None` is the Service for clients.
@@ -67,9 +67,9 @@ pub enum Secret {
 
 /// Whether a certificate must be renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
+pub enum Renewal {
     /// The certificate needs no renewal, or the operator does not manage it.
-    Fresh,
+    NotDue,
     /// The certificate expires soon, or its CA was renewed.
     Due,
 }

@@ -60,7 +60,7 @@ impl File {
     /// overwritten sector keeps its old or its new bytes.
     fn tear(&mut self, random: &mut Random) {
         if self.is_overwritten && self.bytes.len() >= self.synced.len() {
-            // If sectors were always lost often, no whole entry would survive behind a torn one.
+            // If sectors were always lost often, no intact entry would survive behind a torn one.
             let lost_one_in = 2 << random.below(4);
             for (old, new) in self.synced.chunks_mut(SECTOR).zip(self.bytes.chunks(SECTOR)) {
                 if !random.one_in(lost_one_in) {

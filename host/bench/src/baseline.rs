@@ -200,7 +200,7 @@ fn peer_key(key: Option<Key>) -> Option<PeerKey> {
 }
 
 fn write_of(put: PutRequest) -> Body {
-    Body::Write(Write { key: peer_key(put.key), record: put.value, fresh: true, ..Write::default() })
+    Body::Write(Write { key: peer_key(put.key), record: put.value, is_new: true, ..Write::default() })
 }
 
 fn read_of(get: GetRequest) -> Body {

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_whole_answer_is_a_success_and_a_broken_connection_opens_again() {
+    async fn only_a_complete_answer_is_a_success_and_a_broken_connection_opens_again() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(serve(listener));

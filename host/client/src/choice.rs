@@ -111,7 +111,7 @@ impl Client {
         // The first address is not the first owner, so a linearizable request gains nothing by it.
         let prefer = Needs { is_linearizable: false, ..needs }.prefer();
         let ranked = rank_confirmed(&links, prefer).await.into_iter();
-        let alive = ranked.filter(|(_, one)| one.state != State::Down && (needs.is_hedged || !one.is_in_doubt));
+        let alive = ranked.filter(|(_, one)| one.state != State::Down && (needs.is_hedged || !one.is_suspected));
         with_first(receiver, alive.map(|(link, _)| link).collect())
     }
 

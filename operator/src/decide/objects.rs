@@ -2,7 +2,7 @@
 
 use super::{Action, Decision, Phase, nodes};
 use crate::resource::{Number, Security, Spec};
-use crate::seen::{Freshness, MemberState, Secret, Seen, Stage};
+use crate::seen::{MemberState, Renewal, Secret, Seen, Stage};
 
 pub(super) fn pause(spec: &Spec, seen: &Seen) -> Option<Decision> {
     if spec.paused {
@@ -85,7 +85,7 @@ pub(super) fn retire(_: &Spec, seen: &Seen) -> Option<Decision> {
 
 /// Renews a certificate that is due, even while a lost disk or a missing certificate waits for the user.
 pub(super) fn renew(_: &Spec, seen: &Seen) -> Option<Decision> {
-    let (secret, _) = seen.secrets.iter().find(|(_, freshness)| **freshness == Freshness::Due)?;
+    let (secret, _) = seen.secrets.iter().find(|(_, renewal)| **renewal == Renewal::Due)?;
     Phase::Updating.act("renewing certificates", [Action::Issue(*secret)])
 }
 

@@ -7,7 +7,7 @@ mod world;
 
 use super::*;
 use crate::resource::Security;
-use crate::seen::{Freshness, Health, Member, MemberState, Pod, Volume};
+use crate::seen::{Health, Member, MemberState, Pod, Renewal, Volume};
 
 const EPOCH: u64 = 9;
 
@@ -30,7 +30,7 @@ impl Case {
         let seen = Seen {
             revision: "now".into(),
             cluster_id: Some("ours".into()),
-            secrets: [(Secret::Key, Freshness::Fresh)].into(),
+            secrets: [(Secret::Key, Renewal::NotDue)].into(),
             services: [None].into(),
             cluster: Some(cluster),
             ..Seen::default()
@@ -117,7 +117,7 @@ fn a_new_resource_for_old_volumes_turns_tls_neither_on_nor_off() {
     case.spec.security = Security::Managed;
     assert!(case.assert_decides(Phase::KeyLost, &[]).contains("`security: None`"));
     case.spec.security = Security::None;
-    case.seen.secrets.insert(Secret::Node(2), Freshness::Fresh);
+    case.seen.secrets.insert(Secret::Node(2), Renewal::NotDue);
     assert!(case.assert_decides(Phase::InvalidSpec, &[]).contains("NAME-node-2"));
 }
 
@@ -168,9 +168,9 @@ fn certificates_are_renewed_also_while_a_disk_is_lost() {
     let mut case = Case::of(3);
     case.spec.security = Security::Managed;
     let secrets = [Secret::Ca, Secret::Admin, Secret::Monitor, Secret::Node(2), Secret::Node(3)];
-    case.seen.secrets.extend(secrets.map(|secret| (secret, Freshness::Fresh)));
+    case.seen.secrets.extend(secrets.map(|secret| (secret, Renewal::NotDue)));
     case.seen.volumes.remove(&2);
-    case.seen.secrets.insert(Secret::Node(1), Freshness::Due);
+    case.seen.secrets.insert(Secret::Node(1), Renewal::Due);
     case.assert_decides(Phase::Updating, &[Action::Issue(Secret::Node(1))]);
 }
 
@@ -187,7 +187,7 @@ fn a_node_gets_its_certificate_and_its_service_before_its_pod() {
     let mut case = Case::of(3);
     case.spec.security = Security::Managed;
     let secrets = [Secret::Ca, Secret::Admin, Secret::Monitor, Secret::Node(1), Secret::Node(2)];
-    case.seen.secrets.extend(secrets.map(|secret| (secret, Freshness::Fresh)));
+    case.seen.secrets.extend(secrets.map(|secret| (secret, Renewal::NotDue)));
     case.seen.services.remove(&Some(3));
     case.seen.pods.remove(&3);
     case.assert_decides(

@@ -54,8 +54,8 @@ def kill(node):
     Path(DIRECTORY, f"kill-{node}").touch()
 
 
-def wait_for_verdict(headline, whole, short, without_quorum):
-    wait_for_texts(".verdict h1, .partitions dd", [headline, str(whole), str(short), str(without_quorum)])
+def wait_for_verdict(headline, complete, short, without_quorum):
+    wait_for_texts(".verdict h1, .partitions dd", [headline, str(complete), str(short), str(without_quorum)])
 
 
 def red_parts_of_the_ring():

@@ -134,10 +134,10 @@ async fn deletes_of_a_batch_keep_their_order_and_a_range_delete_needs_no_resolve
     assert_starts_afresh(&cluster, "gone");
 
     succeeds(&cluster, "mks plugin alter biggest --quarantine test");
-    succeeds(&cluster, "mks put doubt short -k drafts; mks put doubt 'a long text' -k drafts --ttl 1s");
-    until_prints(&cluster, "mks get doubt -k drafts", "QUARANTINED").await;
-    succeeds(&cluster, "mks del doubt --all -k drafts");
-    assert_starts_afresh(&cluster, "doubt");
+    succeeds(&cluster, "mks put undecided short -k drafts; mks put undecided 'a long text' -k drafts --ttl 1s");
+    until_prints(&cluster, "mks get undecided -k drafts", "QUARANTINED").await;
+    succeeds(&cluster, "mks del undecided --all -k drafts");
+    assert_starts_afresh(&cluster, "undecided");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

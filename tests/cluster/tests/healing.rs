@@ -152,7 +152,7 @@ async fn healed(cluster: &Cluster, new: u64, took: Duration, engines: &Engines, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
-async fn how_fast_a_lost_replica_is_whole_again_and_what_clients_notice() {
+async fn how_fast_a_lost_replica_is_complete_again_and_what_clients_notice() {
     if cfg!(debug_assertions) {
         println!("this is a debug build: its engines are slow, and the ratios below say little");
     }

@@ -90,7 +90,7 @@ async fn a_snapshot_that_lacks_one_acknowledged_write_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_witness_that_restarts_after_the_snapshot_stops_it() {
+async fn a_mark_keeper_that_restarts_after_the_snapshot_stops_it() {
     let mut cluster = Cluster::of(3);
     cluster.wait_back(3).await;
     set_back_by_one_write(&mut cluster);

@@ -280,7 +280,7 @@ async fn a_lost_or_corrupt_plugin_directory_is_restored_from_other_nodes() {
     }
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", "biggest@0.1.0"]));
     wait_resolver(&cluster, "docs", "biggest@0.1.0").await;
-    let whole = fingerprint(&cluster, 1);
+    let complete = fingerprint(&cluster, 1);
     let plugins = cluster.node(3).data_dir().join("plugins");
     let files = || -> Vec<PathBuf> {
         let files = plugins.join("components").read_dir().unwrap();
@@ -308,7 +308,7 @@ async fn a_lost_or_corrupt_plugin_directory_is_restored_from_other_nodes() {
         cluster.wait_ready();
         let back = async |cluster: &Cluster| {
             let ready = |name| shown(cluster, 3, name).is_some_and(|shown| shown["here"]["ready"] == true);
-            fingerprint(cluster, 3) == whole && ready("biggest@0.1.0") && ready("biggest@0.2.0")
+            fingerprint(cluster, 3) == complete && ready("biggest@0.1.0") && ready("biggest@0.2.0")
         };
         cluster.eventually(&format!("node 3 has both again ({way})"), back).await;
         assert!(metric_sum(&cluster.node(3).metrics(), "mks_plugin_fetched_bytes_total", &[]) > 10_000.0, "{way}");
@@ -370,7 +370,7 @@ async fn an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files() {
     };
     let cluster = Cluster::of(3);
     let others = background_load(&cluster);
-    let whole = std::fs::read(&built.biggest).unwrap();
+    let intact = std::fs::read(&built.biggest).unwrap();
     let file = |name: &str, bytes: &[u8]| {
         let path = cluster.path(name);
         std::fs::write(&path, bytes).unwrap();
@@ -379,7 +379,7 @@ async fn an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files() {
     let refused = [
         (file("empty.wasm", b""), "INVALID", "is empty"),
         (file("text.wasm", b"a text"), "BAD_PLUGIN", "no valid WebAssembly component"),
-        (file("half.wasm", &whole[..whole.len() / 2]), "BAD_PLUGIN", "no valid WebAssembly component"),
+        (file("half.wasm", &intact[..intact.len() / 2]), "BAD_PLUGIN", "no valid WebAssembly component"),
         (file("large.wasm", &vec![0; 33 << 20]), "TOO_LARGE", "the limit is 33554432"),
         (built.adapter.clone(), "BAD_PLUGIN", "tuned is a storage adapter"),
         (built.lawless.clone(), "LAWLESS", "breaks a law"),
@@ -395,8 +395,8 @@ async fn an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files() {
 
     done(&install(&cluster, 1, &built.biggest));
     for eighth in 0..8 {
-        let mut bytes = whole.clone();
-        let at = eighth * whole.len() / 8 + 3;
+        let mut bytes = intact.clone();
+        let at = eighth * intact.len() / 8 + 3;
         bytes[at] ^= 0x10;
         let (reason, message) = refusal(&install(&cluster, 2, &file("flipped.wasm", &bytes)));
         // A corrupted component that still loads has the name and version of the original, so it fails with EXISTS.

@@ -15,9 +15,9 @@ const HEDGE_BURST = 10;
 const WATCH_PERIOD = 100;
 const FROZEN = new Failure("silent", "the node answers no health check");
 
-/** Starts a probe if the node is in doubt. */
+/** Starts a probe if the node is suspected to be frozen. */
 function isFrozen(link: Link, time: number): boolean {
-  if (!link.speed.isInDoubt(time)) return false;
+  if (!link.speed.isSuspected(time)) return false;
   link.probe();
   return link.speed.state(time) === State.Down;
 }
@@ -57,7 +57,7 @@ export async function watchedWrite<Request, Response>(
       if (isSafe === false) continue;
       const hasFrozen = isFrozen(link, time);
       link.probe(PROBE_PERIOD);
-      const other = link.speed.isInDoubt(time) && wayOut.standIn(link);
+      const other = link.speed.isSuspected(time) && wayOut.standIn(link);
       // A stopping node refuses probes at once, but still answers the writes that it has begun.
       if (!other || !hasFrozen || time - began < DOWN_AFTER) continue;
       if (isSafe) return FROZEN;

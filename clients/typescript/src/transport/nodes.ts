@@ -109,8 +109,8 @@ export class Nodes {
       const ranking = bestFirst(links, time, prefer);
       const [best] = ranking;
       for (const link of ranking) link.probe(PROBE_PERIOD * (link === best ? 1 : ranking.length));
-      const isInDoubt = best?.speed.isInDoubt(time) && best.speed.state(time) !== State.Down;
-      if (!isInDoubt || time - began > Math.min(timeout, DOWN_AFTER)) return ranking;
+      const isSuspected = best?.speed.isSuspected(time) && best.speed.state(time) !== State.Down;
+      if (!isSuspected || time - began > Math.min(timeout, DOWN_AFTER)) return ranking;
       await best?.probe().wait(Math.max(RANK_AGAIN_AFTER, (time - began) / 8), signal);
     }
   }

@@ -98,7 +98,7 @@ export class Speed {
   }
 
   /** Whether the node may have frozen: it has answered no recent probe, or nothing since a call that is late. */
-  isInDoubt(now: number): boolean {
+  isSuspected(now: number): boolean {
     return now - this.#silentSince > tolerated(this.#roundTrip) || now - this.#probeEnded > STALE_AFTER;
   }
 

@@ -348,8 +348,8 @@ impl AwaitedChanges {
     fn is_fulfilled(&self, now: &MovesResponse) -> bool {
         let left = !now.leaving.iter().any(|node| self.leaving.contains(node));
         let made = !now.keyspaces.iter().any(|name| self.all_keyspaces || self.keyspaces.contains(name));
-        let is_whole = !now.rebuilds.iter().any(|rebuild| self.rebuilt.contains(&rebuild.node));
-        now.epoch >= self.epoch && now.settled >= self.asked && now.change.is_none() && left && made && is_whole
+        let is_rebuilt = !now.rebuilds.iter().any(|rebuild| self.rebuilt.contains(&rebuild.node));
+        now.epoch >= self.epoch && now.settled >= self.asked && now.change.is_none() && left && made && is_rebuilt
     }
 }
 

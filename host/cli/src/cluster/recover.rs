@@ -166,10 +166,10 @@ fn missing_text(keyspace: &RecoveredKeyspace) -> String {
     let partitions = |count: u32| counted(count.into(), "partition");
     match (keyspace.lost_partitions, keyspace.doubtful_partitions) {
         (0, 0) => "no acknowledged write".to_owned(),
-        (0, doubtful) => format!("the latest writes and deletes in {}", partitions(doubtful)),
-        (lost, doubtful) if doubtful <= lost => format!("ALL DATA of {}", partitions(lost)),
-        (lost, doubtful) => {
-            format!("ALL DATA of {}, and the latest writes in {} more", partitions(lost), doubtful - lost)
+        (0, in_doubt) => format!("the latest writes and deletes in {}", partitions(in_doubt)),
+        (lost, in_doubt) if in_doubt <= lost => format!("ALL DATA of {}", partitions(lost)),
+        (lost, in_doubt) => {
+            format!("ALL DATA of {}, and the latest writes in {} more", partitions(lost), in_doubt - lost)
         }
     }
 }

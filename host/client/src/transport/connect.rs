@@ -109,8 +109,8 @@ impl CachedConnection {
     /// The address and the connection, unless it was idle for too long.
     pub(crate) fn get(&self) -> Option<(String, Channel)> {
         let cached = self.0.lock();
-        let fresh = cached.as_ref().filter(|cached| cached.used.elapsed() < IDLE_MAX)?;
-        Some((fresh.address.clone(), fresh.channel.clone()))
+        let recent = cached.as_ref().filter(|cached| cached.used.elapsed() < IDLE_MAX)?;
+        Some((recent.address.clone(), recent.channel.clone()))
     }
 
     pub(crate) fn set(&self, address: &str, channel: Channel) {

@@ -78,11 +78,11 @@ impl Hedging {
         loop {
             let now = Instant::now();
             let estimate = first.estimate(now);
-            if estimate.is_in_doubt {
+            if estimate.is_suspected {
                 first.probe(now);
             }
             // Leaving a node that answers nothing at all is a failover, and needs no budget.
-            let is_frozen = estimate.state == State::Down && estimate.is_in_doubt;
+            let is_frozen = estimate.state == State::Down && estimate.is_suspected;
             if second.estimate(now).state != State::Down && (is_frozen || self.0.lock().take_hedge()) {
                 break;
             }

@@ -57,7 +57,7 @@ pub(crate) async fn rank_confirmed<'a>(links: &[&'a Link], prefer: Prefer) -> Ra
 }
 
 fn needs_probe(estimate: &Estimate) -> bool {
-    estimate.is_in_doubt && estimate.state != State::Down
+    estimate.is_suspected && estimate.state != State::Down
 }
 
 fn sort<T>(nodes: &mut [(T, Estimate)], prefer: Prefer) {
@@ -145,12 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn a_late_call_raises_a_doubt_that_only_a_late_probe_confirms() {
+    fn a_late_call_raises_a_suspicion_that_only_a_late_probe_confirms() {
         let mut nodes = Nodes::at([1; 3]);
-        assert!(!nodes.speeds[0].estimate(nodes.now).is_in_doubt);
+        assert!(!nodes.speeds[0].estimate(nodes.now).is_suspected);
         nodes.speeds[0].sent(nodes.now);
         nodes.now += ms(20);
-        assert!(nodes.speeds[0].estimate(nodes.now).is_in_doubt);
+        assert!(nodes.speeds[0].estimate(nodes.now).is_suspected);
         assert_eq!(nodes.order(Prefer::Near), [0, 1, 2]);
         nodes.speeds[0].begin_probe(nodes.now);
         nodes.now += ms(20);

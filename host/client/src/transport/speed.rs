@@ -59,7 +59,7 @@ pub(crate) struct Estimate {
     /// The round trip without any queue or pause. `None` until enough probes were answered.
     pub(crate) distance: Option<Duration>,
     /// Whether the node may have frozen: it has answered no recent probe, or nothing since a call that is now late.
-    pub(crate) is_in_doubt: bool,
+    pub(crate) is_suspected: bool,
     /// Whether the node says that it reaches few other nodes.
     pub(crate) is_cut_off: bool,
     /// The time since the last probe ended. `None` while a probe runs.
@@ -140,7 +140,7 @@ impl Speed {
             delay: round_trip + self.peer_delay(),
             peak: self.peak,
             distance: (self.answered_probes >= DISTANCE_PROBES).then_some(self.least),
-            is_in_doubt: is_silent || age > STALE_AFTER,
+            is_suspected: is_silent || age > STALE_AFTER,
             is_cut_off: self.answer.is_some_and(|answer| answer.peer_delay >= CUT_OFF_DELAY),
             unprobed_for: self.probe_began.is_none().then_some(age),
         }

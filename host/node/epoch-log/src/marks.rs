@@ -20,16 +20,16 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 const HISTORY_KEY: &str = "disk-history";
-const WITNESS_KEY: &str = "peer-marks";
+const PEER_MARKS_KEY: &str = "peer-marks";
 /// The first byte of both stored values, and of the history in a call.
 const FORMAT: u8 = 1;
 /// The shortest time between two writes of the peers' marks. A crash loses those that came since the last one.
 const SAVE_PAUSE: Duration = Duration::from_millis(100);
 
-/// A witness has refused this process.
+/// A mark keeper has refused this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the data directory of {node} is an old copy: {witness} has seen it store later writes. Either it was restored \
+    "the data directory of {node} is an old copy: {keeper} has seen it store later writes. Either it was restored \
      from a snapshot, or its disk has lost synced data. Using it would bring back values that were overwritten or \
      deleted since. Run `mks node rebuild {}` and start it again, or let a node with an empty data directory and a new \
      id replace {node}",
@@ -37,7 +37,7 @@ const SAVE_PAUSE: Duration = Duration::from_millis(100);
 )]
 pub struct OldCopy {
     pub node: NodeId,
-    pub witness: NodeId,
+    pub keeper: NodeId,
 }
 
 /// The disk marks that one node knows.
@@ -47,14 +47,14 @@ pub struct Marks {
     shown: OnceLock<Bytes>,
     /// The number of batches that are durable on this node's disk.
     synced: AtomicU64,
-    witness: Mutex<MarkKeeper>,
-    witness_changed: Notify,
+    keeper: Mutex<MarkKeeper>,
+    keeper_changed: Notify,
     refusal: watch::Sender<Option<OldCopy>>,
     is_removed: watch::Sender<bool>,
 }
 
 impl Marks {
-    /// Loads the marks, and returns the history of this process. With `accept_old_copy`, no witness will refuse it.
+    /// Loads the marks, and returns the history of this process. With `accept_old_copy`, no mark keeper will refuse it.
     ///
     /// # Errors
     /// When the store can't be read.
@@ -65,8 +65,8 @@ impl Marks {
         boot_id: u128,
         accept_old_copy: bool,
     ) -> Result<DiskHistory, StoreError> {
-        *self.witness.lock() = read(store, WITNESS_KEY)?;
-        // An accepted copy lists no earlier run, so that no witness refuses its later starts either.
+        *self.keeper.lock() = read(store, PEER_MARKS_KEY)?;
+        // An accepted copy lists no earlier run, so that no mark keeper refuses its later starts either.
         let earlier = if accept_old_copy { DiskHistory::default() } else { read(store, HISTORY_KEY)? };
         let history = earlier.next(directory, boot_id, store::batches(store)?);
         self.shown.get_or_init(|| if accept_old_copy { encode(&history.accepted()) } else { encode(&history) });
@@ -88,22 +88,22 @@ impl Marks {
     /// Whether the process that calls as `node` runs on an old copy of a data directory.
     #[must_use]
     pub fn is_old_copy(&self, node: NodeId, history: &DiskHistory) -> bool {
-        self.witness.lock().is_old_copy(node, history)
+        self.keeper.lock().is_old_copy(node, history)
     }
 
     /// Remembers the mark in a peer's frame.
     pub fn observe(&self, state: &State, node: NodeId, mark: DiskMark) {
-        if self.witness.lock().observe(state, node, mark) {
-            self.witness_changed.notify_one();
+        if self.keeper.lock().observe(state, node, mark) {
+            self.keeper_changed.notify_one();
         }
     }
 
-    /// Records that a witness has refused this process, which must now stop.
+    /// Records that a mark keeper has refused this process, which must now stop.
     pub fn note_refusal(&self, refusal: OldCopy) {
         self.refusal.send_replace(Some(refusal));
     }
 
-    /// A channel that tells when a witness has refused this process.
+    /// A channel that tells when a mark keeper has refused this process.
     #[must_use]
     pub fn refusal(&self) -> watch::Receiver<Option<OldCopy>> {
         self.refusal.subscribe()
@@ -118,12 +118,12 @@ impl Marks {
         self.is_removed.subscribe()
     }
 
-    /// Stores the peers' marks, so that this node is still a witness after a restart.
+    /// Stores the peers' marks, so that this node is still a mark keeper after a restart.
     ///
     /// The write has no fsync. That would raise this node's own mark, and two idle nodes would keep each other busy.
     pub async fn save(&self, store: &Arc<dyn Store>) {
         let store = Arc::clone(store);
-        let change = put(WITNESS_KEY, &*self.witness.lock());
+        let change = put(PEER_MARKS_KEY, &*self.keeper.lock());
         let saved = tokio::task::spawn_blocking(move || store.apply(vec![change], Durability::Os)).await;
         if let Ok(Err(error)) = saved {
             tracing::debug!(%error, "the disk marks of the other nodes were not stored");
@@ -133,7 +133,7 @@ impl Marks {
     /// Stores the peers' marks whenever they have changed.
     pub async fn save_changes(self: Arc<Self>, store: Arc<dyn Store>) {
         loop {
-            self.witness_changed.notified().await;
+            self.keeper_changed.notified().await;
             self.save(&store).await;
             tokio::time::sleep(SAVE_PAUSE).await;
         }
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn a_copy_that_was_accepted_once_is_accepted_at_its_next_start() {
         let disk = open(&Options { engine: Engine::Memory, ..Options::default() }).unwrap();
-        let witness: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
+        let keeper: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
         let is_refused = |(boot_id, accept_old_copy)| {
             let marks = Arc::<Marks>::default();
             let store = MarkedStore::new(Arc::clone(&disk), Arc::clone(&marks)).unwrap();
@@ -183,7 +183,7 @@ mod tests {
                 store.overtake_original(1);
             }
             save_history(&store, &marks.load(&store, 7, boot_id, accept_old_copy).unwrap()).unwrap();
-            witness.is_old_copy(NodeId(2), &decode(marks.shown().unwrap()).unwrap())
+            keeper.is_old_copy(NodeId(2), &decode(marks.shown().unwrap()).unwrap())
         };
         assert_eq!([(8, false), (9, false), (10, true), (11, false)].map(is_refused), [false, true, false, false]);
     }
@@ -193,7 +193,7 @@ mod tests {
     fn the_stored_forms_never_change() {
         let history = DiskHistory::default().next(7, 8, 0).next(7, 9, 300);
         assert_eq!(encode(&history)[..], [1, 7, 9, 2, 0, 0, 8, 0xAC, 2]);
-        let witness: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
-        assert!(witness.is_old_copy(NodeId(2), &history));
+        let keeper: MarkKeeper = decode(&[1, 1, 2, 7, 8, 0xAD, 2]).expect("node 2 had 301 batches in run 8");
+        assert!(keeper.is_old_copy(NodeId(2), &history));
     }
 }

@@ -20,7 +20,7 @@ pub struct Options {
     pub wire: Arc<dyn Wire>,
     /// The disk marks, which the transport shows and checks. The epoch log loads them when it starts.
     pub marks: Arc<Marks>,
-    /// Whether to start although a witness has seen the data directory in a later state.
+    /// Whether to start although a mark keeper has seen the data directory in a later state.
     pub accept_old_copy: bool,
     /// The data directory, which gets copies of what a rebuild needs. `None` if the store is in memory.
     pub directory: Option<PathBuf>,

@@ -72,7 +72,8 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
 }
 
 /// Asks all seeds and all members of `state` whether this node may return to its cluster. Nodes that don't
-/// respond are skipped, because all nodes may start at the same time. A witness among them refuses an old copy later.
+/// respond are skipped, because all nodes may start at the same time. A mark keeper among them refuses an old copy
+/// later.
 ///
 /// # Errors
 /// - [`StartError::OtherCluster`] for a seed. A node with another cluster's data directory would ignore `--join`.

@@ -130,7 +130,7 @@ pub(crate) struct Cluster {
     pub(crate) epoch_period: Duration,
     pub(crate) auto_accept: bool,
     pub(crate) timing: Timing,
-    /// If set, all other nodes never doubt their leader. So node 1 stays the leader, however busy the machine is.
+    /// If set, all other nodes never suspect their leader. So node 1 stays the leader, however busy the machine is.
     pub(crate) only_candidate: Option<u64>,
     /// Nodes that run an older release.
     pub(crate) old: BTreeSet<u64>,

@@ -32,7 +32,7 @@ struct Write {
     value: Option<String>,
     value_base64: Option<String>,
     context: Option<String>,
-    expires_ms: Option<Whole>,
+    expires_ms: Option<WholeNumber>,
     if_absent: Option<bool>,
     if_present: Option<bool>,
     /// A string, because many JSON libraries round numbers above 2^53.
@@ -52,9 +52,9 @@ struct Named {
 /// A whole number that is not negative. It may be written like `1000.0`, as many languages compute times as floats.
 #[derive(Debug, Deserialize)]
 #[serde(try_from = "f64")]
-pub struct Whole(pub u64);
+pub struct WholeNumber(pub u64);
 
-impl TryFrom<f64> for Whole {
+impl TryFrom<f64> for WholeNumber {
     type Error = &'static str;
 
     fn try_from(number: f64) -> Result<Self, Self::Error> {

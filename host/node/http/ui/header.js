@@ -14,8 +14,8 @@ export const clusterName = ({ cluster, cluster_name }) => cluster_name || cluste
 
 /** @type {(identity: AdminApi["identity"]) => {tone: string, headline: string, detail: string} | null} */
 function trouble({ partitions, ready }) {
-  const { whole = 0, degraded = 0, unavailable = 0 } = partitions ?? {};
-  const ofAll = `of ${whole + degraded + unavailable} partitions`;
+  const { whole: complete = 0, degraded = 0, unavailable = 0 } = partitions ?? {};
+  const ofAll = `of ${complete + degraded + unavailable} partitions`;
   if (unavailable) {
     return { tone: "critical", headline: "Outage: requests fail.", detail: `${unavailable} ${ofAll} have no quorum.` };
   }

@@ -32,12 +32,12 @@ function judge({ findings, nodes }, { partitions, nodes: members }) {
 }
 
 /** @param {Partitions} partitions */
-function counts({ whole, degraded, unavailable }) {
-  const all = whole + degraded + unavailable;
+function counts({ whole: complete, degraded, unavailable }) {
+  const all = complete + degraded + unavailable;
   const parts = [
-    { tone: "ok", name: "with all copies", number: whole, before: 0 },
-    { tone: "warning", name: "short of a copy", number: degraded, before: whole },
-    { tone: "critical", name: "without a quorum", number: unavailable, before: whole + degraded },
+    { tone: "ok", name: "with all copies", number: complete, before: 0 },
+    { tone: "warning", name: "short of a copy", number: degraded, before: complete },
+    { tone: "critical", name: "without a quorum", number: unavailable, before: complete + degraded },
   ];
   const bar = parts.map(({ tone, number, before }) =>
     svg("rect", { class: tone, x: before, width: number, height: 1 }),

@@ -162,7 +162,7 @@ async fn start(
     tasks.spawn(supervisor.clone().follow(front.handle.clone()));
     let chosen = storage::choose(&config, &basics.sandbox).await?;
     let rebuilder = Rebuilder::new(&config, &chosen.options, Arc::clone(&basics.lifecycle));
-    // This transport shows no disk history, so that a witness answers an old copy too.
+    // This transport shows no disk history, so that a mark keeper answers an old copy too.
     let wire = PeerWire::new(Trust::new(config.node.id, &basics.key, Arc::clone(&basics.security)));
     let node = StartingNode { config, basics, supervisor, stop, chosen, rebuilder: rebuilder.clone() };
     match node.open_and_serve(addresses, front, queues, tasks).await {

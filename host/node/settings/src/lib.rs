@@ -123,7 +123,7 @@ pub struct Node {
     pub memory_bytes_max: u64,
     /// How long the node keeps serving after SIGTERM, while it reports that it is not ready.
     pub drain_ms: u64,
-    /// Whether the node starts although a witness has seen its data directory in a later state.
+    /// Whether the node starts although a mark keeper has seen its data directory in a later state.
     pub accept_old_copy: bool,
     /// An offset that is added to the node's wall clock, to simulate clock skew in tests.
     pub test_clock_offset_ms: i64,

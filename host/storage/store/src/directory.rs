@@ -155,13 +155,13 @@ impl StoreDirectory<'_> {
         fill: impl FnOnce(Arc<dyn Native>) -> Result<T, OpenError>,
     ) -> Result<T, OpenError> {
         let building = self.building();
-        let fresh = || -> io::Result<()> {
+        let create_empty = || -> io::Result<()> {
             if building.try_exists()? {
                 fs::remove_dir_all(&building)?;
             }
             fs::create_dir(&building)
         };
-        fresh().map_err(|e| self.io(&e))?;
+        create_empty().map_err(|e| self.io(&e))?;
         StoreMarker::new(asked.stack(), asked.options.memtable()).write(&building).map_err(|e| self.io(&e))?;
         let engine =
             start_engine(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;

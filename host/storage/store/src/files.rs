@@ -100,8 +100,8 @@ impl DirectorySize {
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
         let mut last = self.last.lock();
         let began = Instant::now();
-        if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {
-            return fresh.bytes;
+        if let Some(current) = last.filter(|last| last.generation == generation && began < last.expires) {
+            return current.bytes;
         }
         let bytes = allocated_bytes(&self.directory);
         *last = Some(SizeMeasurement { bytes, generation, expires: began + began.elapsed() * REUSE_FACTOR });

@@ -72,8 +72,8 @@ impl SpaceMonitor {
     pub(crate) fn admit(&self, bytes: u64, class: SpaceClass) -> Result<(), StoreError> {
         let unchecked_bytes = self.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let now_ms = self.opened.elapsed().as_millis() as u64;
-        let is_fresh = now_ms < self.checked_ms.load(Ordering::Relaxed) + CHECK_EVERY_MS;
-        if unchecked_bytes < CHECK_EVERY_BYTES && is_fresh && !self.short.load(Ordering::Relaxed) {
+        let is_recent = now_ms < self.checked_ms.load(Ordering::Relaxed) + CHECK_EVERY_MS;
+        if unchecked_bytes < CHECK_EVERY_BYTES && is_recent && !self.short.load(Ordering::Relaxed) {
             return Ok(());
         }
         self.unchecked_bytes.store(0, Ordering::Relaxed);

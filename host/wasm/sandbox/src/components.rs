@@ -203,12 +203,12 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
         let kind = entry.file_type()?;
         // Delete every entry that is not a valid plugin file. Read only regular files that are named by a hash, because
         // a symlink could point anywhere.
-        let is_whole = match hash_from_name(&path) {
+        let is_intact = match hash_from_name(&path) {
             Some(hash) if kind.is_file() => read_verified(&path, hash)?.is_some(),
             _ if kind.is_dir() => fs::remove_dir_all(&path).map(|()| false)?,
             _ => fs::remove_file(&path).map(|()| false)?,
         };
-        if !is_whole {
+        if !is_intact {
             removed.push(entry.file_name().to_string_lossy().into_owned());
         }
     }

@@ -91,8 +91,8 @@ fn ciphertexts_differ_and_decrypt_only_with_the_same_key_and_name() {
     let each: Vec<Vec<u8>> = packed.iter().map(<[u8]>::to_vec).collect();
     assert_ne!(each[0], each[1]);
     let mut swapped = rows(&[("a", &each[0]), ("a", &each[2]), ("b", b"rubbish"), ("b", &each[2])]);
-    let (whole, damaged) = (Unpacked::Intact, Unpacked::Damaged);
-    assert_eq!(encrypt.unpack(&mut swapped), Ok(vec![whole, damaged, damaged, whole]));
+    let (intact, damaged) = (Unpacked::Intact, Unpacked::Damaged);
+    assert_eq!(encrypt.unpack(&mut swapped), Ok(vec![intact, damaged, damaged, intact]));
     assert_eq!(swapped.iter().collect::<Vec<_>>(), [&b"same"[..], b"", b"", b"same"]);
     let other = opened(&sandbox, &ENCRYPT, &with_key(2));
     assert_eq!(other.unpack(&mut rows(&[("a", &each[0])])), Ok(vec![Unpacked::Foreign]));

@@ -2,7 +2,7 @@
 
 use crate::decide::{Action, ChangeRequest};
 use crate::resource::{Number, Spec, Timing};
-use crate::seen::{Cluster, Freshness, Health, Job, JobState, Member, MemberState, Pod, Restore};
+use crate::seen::{Cluster, Health, Job, JobState, Member, MemberState, Pod, Renewal, Restore};
 use crate::seen::{Schedule, Secret, Seen, Stage, Volume, target_of};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -141,7 +141,7 @@ impl World {
         match *action {
             Action::Issue(secret) => {
                 assert!(secret != Secret::Key || self.founders.is_empty(), "a second cluster key");
-                objects.secrets.insert(secret, Freshness::Fresh);
+                objects.secrets.insert(secret, Renewal::NotDue);
             }
             Action::CreateService(service) => {
                 self.was_open |= service.is_none();

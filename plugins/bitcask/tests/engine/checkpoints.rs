@@ -45,16 +45,16 @@ fn a_checkpoint_is_exact_although_leaves_split_and_merge_between_its_slices() {
 fn a_damaged_or_foreign_checkpoint_costs_no_data_and_is_replaced() {
     let mut node = filled(100, 1);
     node.commit(&[delete(&[0, 1])]);
-    let (whole, expected) = (node.disk.image()["checkpoint"].clone(), node.contents());
+    let (intact, expected) = (node.disk.image()["checkpoint"].clone(), node.contents());
     let mut wrong = Vec::from([filled(100, 2), filled(200, 1)].map(|other| other.disk.image()["checkpoint"].clone()));
-    for at in (0..50).chain((50..whole.len()).rev().step_by(61)) {
-        wrong.push(whole[..at].to_vec());
-        wrong.push([&whole[..at], &[!whole[at]], &whole[at + 1..]].concat());
+    for at in (0..50).chain((50..intact.len()).rev().step_by(61)) {
+        wrong.push(intact[..at].to_vec());
+        wrong.push([&intact[..at], &[!intact[at]], &intact[at + 1..]].concat());
     }
     for bytes in wrong {
         let mut restarted = node.restarted(|disk| disk.damage("checkpoint", |file| *file = bytes)).unwrap();
         assert_eq!(restarted.contents(), expected);
-        assert!(restarted.disk.state().warnings[0].contains("the whole log is read"));
+        assert!(restarted.disk.state().warnings[0].contains("the intact log is read"));
         assert!(restarted.disk.length("checkpoint").is_err());
         restarted.settle(false);
         assert!(restarted.disk.length("checkpoint").is_ok());

@@ -71,7 +71,7 @@ async fn a_backup_cannot_be_deleted_while_it_is_restored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delete_asks_the_cluster_whether_a_restore_still_needs_its_backup() {
     let (shell, cluster) = backed_up(1).await;
-    shell.succeeds("mks restore monday $REPO --keyspace default --as whole");
+    shell.succeeds("mks restore monday $REPO --keyspace default --as complete");
     shell.succeeds("mks backup create tuesday $TO_REPO; mks backup create friday $TO_REPO");
     assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
     shell.flip_byte(&format!("repo/{}", shell.last_object("orders").0));

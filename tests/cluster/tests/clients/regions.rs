@@ -18,7 +18,7 @@ fn command(cluster: &Cluster, words: &str) {
     eventually(words, || mks_at(&address, &arguments).status == 0);
 }
 
-/// Starts node 1 in `eu`, node 2 in `us`, and a witness. The keyspace `default` is in both regions.
+/// Starts node 1 in `eu`, node 2 in `us`, and a witness region. The keyspace `default` is in both regions.
 fn two_regions() -> Cluster {
     let mut cluster = Cluster::of(1);
     command(&cluster, "region add eu --copies 1 --wait");

@@ -1,6 +1,6 @@
 //! Damages each kind of file of one node in four ways, while clients use a linearizable and an ordinary keyspace.
 
-use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_healed, wait_whole};
+use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_complete, wait_healed};
 use crate::engines::lacks_rocksdb;
 use crate::linearizable::{KEYSPACE, assert_linearizable, failover_client, start_light_workload};
 use crate::scrub::fill;
@@ -100,7 +100,7 @@ async fn each_damage_heals(adapter: &str, step: usize) {
         file.iter().for_each(|file| damage.apply(file));
         cluster.node_mut(2).start();
         let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
-        wait_whole(&cluster, 2).await;
+        wait_complete(&cluster, 2).await;
         load.stop().await.assert_unaffected(&client).await;
         wait_healed(&cluster, 2).await;
         // Without its history, the node does not take the next case for a failing disk.

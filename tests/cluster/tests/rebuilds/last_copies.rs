@@ -1,7 +1,7 @@
 //! Damage on several nodes, or on the only one: no acknowledged write is lost that some disk still has.
 
 use super::{
-    FAILED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_whole,
+    FAILED, PLAIN_FJALL, QUICK_SCRUB, doctor, flip_in, flush, has_damaged_store, put_with_w, ruin, wait_complete,
 };
 use crate::engines::lacks_rocksdb;
 use crate::purging::{epoch, watermark};
@@ -32,7 +32,7 @@ async fn with_two_copies() -> Cluster {
 async fn assert_both_keys_return(mut cluster: Cluster) {
     cluster.nodes().for_each(Node::start);
     for id in [1, 2, 1] {
-        wait_whole(&cluster, id).await;
+        wait_complete(&cluster, id).await;
     }
     // The nodes can't know that they have lost different keys.
     if doctor(&cluster).contains("DATA_LOST") {
@@ -59,7 +59,7 @@ async fn a_node_in_doubt_is_not_ready_until_the_owners_that_it_needs_are_back() 
     cluster.eventually("node 2 waits for node 3", waits).await;
     assert!(!cluster.node(2).is_ready());
     cluster.node_mut(3).start();
-    wait_whole(&cluster, 2).await;
+    wait_complete(&cluster, 2).await;
     assert_eq!(held(&cluster.node(2).client()).await, KEYS);
 }
 
@@ -99,14 +99,14 @@ async fn below_the_watermark() -> Cluster {
 
 async fn assert_all_keys_return_in_doubt(cluster: &Cluster) {
     for id in 1..=3 {
-        wait_whole(cluster, id).await;
+        wait_complete(cluster, id).await;
         assert_eq!(held(&cluster.node(id).client()).await, KEYS);
     }
     assert!(doctor(cluster).contains("DATA_LOST"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_withheld_record_returns_if_the_last_whole_owner_cannot_read_its_copy() {
+async fn a_withheld_record_returns_if_the_last_complete_owner_cannot_read_its_copy() {
     let mut cluster = below_the_watermark().await;
     damage_record(cluster.node_mut(3), 7);
     [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
@@ -116,7 +116,7 @@ async fn a_withheld_record_returns_if_the_last_whole_owner_cannot_read_its_copy(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_below_the_gc_watermark_return_if_the_last_whole_owner_is_lost() {
+async fn records_below_the_gc_watermark_return_if_the_last_complete_owner_is_lost() {
     let mut cluster = below_the_watermark().await;
     fs::remove_dir_all(cluster.node(3).data_dir()).unwrap();
     [1, 2].into_iter().for_each(|id| ruin(cluster.node(id)));
@@ -148,7 +148,7 @@ async fn a_single_node_recovers(adapter: &str, lost: &str) {
     let copied = mks_slow(&["storage", "rebuild", "--config", cluster.node(1).config_path().to_str().unwrap()]);
     assert_eq!(copied.status, 0, "{copied:?}");
     cluster.node_mut(1).start();
-    wait_whole(&cluster, 1).await;
+    wait_complete(&cluster, 1).await;
     assert_eq!(cluster.node(1).client().get_text("key 0").await.unwrap_err().reason(), "DATA_LOST");
     assert!(doctor(&cluster).contains("DATA_LOST") && has_damaged_store(cluster.node(1)), "{}", doctor(&cluster));
     assert_eq!(mks_json(&address, &["keyspace", "accept-loss", "default"])["name"], "default");

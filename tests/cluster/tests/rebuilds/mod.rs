@@ -63,24 +63,24 @@ fn has_damaged_store(node: &Node) -> bool {
 }
 
 /// Waits until a node serves, can read all its records, and counts in all partitions.
-async fn wait_whole(cluster: &Cluster, id: u64) {
+async fn wait_complete(cluster: &Cluster, id: u64) {
     let address = cluster.node(id).client_address().to_string();
     let answer = |command| {
         let output = mks(&["--addr", &address, "--json", command]);
         if output.status == 0 { serde_json::from_slice::<serde_json::Value>(&output.stdout).ok() } else { None }
     };
-    let is_whole = async |cluster: &Cluster| {
+    let is_complete = async |cluster: &Cluster| {
         let is_clean = |scrub: serde_json::Value| ["damaged", "unreadable"].iter().all(|kind| scrub[kind] == 0);
         cluster.node(id).is_ready()
             && answer("scrub").is_some_and(is_clean)
             && answer("moves").is_some_and(|moves| moves["over"] == true)
     };
-    cluster.eventually("the node is whole", is_whole).await;
+    cluster.eventually("the node is complete", is_complete).await;
 }
 
-/// Like [`wait_whole`], and until the node has each of the keys of [`crate::scrub::fill`] and only one store.
+/// Like [`wait_complete`], and until the node has each of the keys of [`crate::scrub::fill`] and only one store.
 async fn wait_healed(cluster: &Cluster, id: u64) {
-    wait_whole(cluster, id).await;
+    wait_complete(cluster, id).await;
     let node = cluster.node(id);
     let is_healed = async |_: &Cluster| !has_damaged_store(node) && held(&node.client()).await == KEYS;
     cluster.eventually("the node has all keys, and has deleted its damaged store", is_healed).await;

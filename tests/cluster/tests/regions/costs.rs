@@ -1,4 +1,4 @@
-//! Measures two regions and a witness that are 150 ms apart. `docs/development/benchmarks.md` has the command.
+//! Measures two regions and a witness region that are 150 ms apart. `docs/development/benchmarks.md` has the command.
 
 use super::conflicts::{self, KEYSPACES};
 use super::keys::{fill, wait_readable};

@@ -57,7 +57,7 @@ impl Layout {
         crate::inspectors::wait_latest_level(cluster).await;
     }
 
-    /// Names the present nodes `eu`, and adds `us` and the witness. All keyspaces stay in `eu`.
+    /// Names the present nodes `eu`, and adds `us` and the witness region. All keyspaces stay in `eu`.
     pub(crate) async fn add_regions(self, cluster: &mut Cluster) {
         done(cluster, 1, "region add eu --wait");
         self.start(cluster, &[&US[..], &[WITNESS]].concat());

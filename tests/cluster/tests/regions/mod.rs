@@ -1,4 +1,4 @@
-//! Clusters with the regions `eu` and `us` of three nodes each, and a witness.
+//! Clusters with the regions `eu` and `us` of three nodes each, and a witness region.
 
 pub(crate) mod layout;
 pub(crate) mod keys;

@@ -40,9 +40,9 @@ class _Attempt:
         self._answered.set()
 
     def _is_frozen(self, address: str, time: float) -> bool:
-        """Starts a probe if the node is in doubt."""
+        """Starts a probe if the node is suspected to be frozen."""
         speed = self._nodes.speeds[address]
-        if not speed.is_in_doubt(time):
+        if not speed.is_suspected(time):
             return False
         self._nodes.probe(address, 0)
         return speed.estimate(time).state is State.DOWN
@@ -117,7 +117,7 @@ class WatchedWrite(_Attempt):
         nodes, time = self._nodes, now()
         is_frozen = self._is_frozen(address, time)
         nodes.probe(address, PROBE_PERIOD)
-        other = search.stand_in() if nodes.speeds[address].is_in_doubt(time) else None
+        other = search.stand_in() if nodes.speeds[address].is_suspected(time) else None
         # A stopping node refuses probes at once, but still answers the writes that it has begun.
         return other if is_frozen and time - self._began >= DOWN_AFTER else None
 

@@ -31,7 +31,7 @@ _SERVING = b"\x08\x01"
 _PEER_DELAY_HEADER = "mks-peer-delay-us"
 # The seconds between probes of the best node. All other nodes together get about as many probes.
 PROBE_PERIOD = 0.25
-# Requests share a ranking for this many seconds, unless its best node is in doubt.
+# Requests share a ranking for this many seconds, unless its best node is suspected to be frozen.
 _RANKED_FOR = 0.05
 # A request that waits for a probe ranks the nodes again after at least this many seconds.
 _RANK_AGAIN_AFTER = 0.002
@@ -153,13 +153,13 @@ class Nodes:
         ranking = self._rankings.get(route)
         if not ranking or time - self._ranked_at >= _RANKED_FOR or not self.is_trusted(ranking[0], time):
             return None
-        return None if len(ranking) > 1 and self.speeds[ranking[0]].is_in_doubt(time) else ranking
+        return None if len(ranking) > 1 and self.speeds[ranking[0]].is_suspected(time) else ranking
 
     async def ranked(self, route: Route, timeout: float) -> list[str]:
         """All addresses, the best one first. If that may have frozen, waits until it answers or loses its place."""
         began = now()
         ranking = self._ranking(route, began, _RANKED_FOR)
-        if len(ranking) <= 1 or not self.speeds[ranking[0]].is_in_doubt(began) or not self.runtime.can_begin:
+        if len(ranking) <= 1 or not self.speeds[ranking[0]].is_suspected(began) or not self.runtime.can_begin:
             return ranking
         while True:
             time = now()
@@ -167,8 +167,8 @@ class Nodes:
             if not ranking:
                 return ranking
             best = ranking[0]
-            is_in_doubt = self.speeds[best].is_in_doubt(time) and self.speeds[best].estimate(time).state < State.DOWN
-            if not is_in_doubt or time - began > min(timeout, DOWN_AFTER) or self.runtime.is_closed:
+            is_suspected = self.speeds[best].is_suspected(time) and self.speeds[best].estimate(time).state < State.DOWN
+            if not is_suspected or time - began > min(timeout, DOWN_AFTER) or self.runtime.is_closed:
                 return ranking
             self.probe(best, 0)
             probed = self._probed.get(best) or self.runtime.flag()

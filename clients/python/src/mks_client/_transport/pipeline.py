@@ -110,8 +110,8 @@ class _Stream:
         self._timer = self._loop.call_at(self._due, self._expire)
 
     def is_open(self, time: float) -> bool:
-        is_fresh = self.bytes < _STREAM_BYTES and time < self.opened + _STREAM_SECONDS
-        return self._window > 0 and is_fresh and not self._is_retired
+        is_recent = self.bytes < _STREAM_BYTES and time < self.opened + _STREAM_SECONDS
+        return self._window > 0 and is_recent and not self._is_retired
 
     def begin(self, operation: _Operation) -> Callable[[], object]:
         if len(self._queued) + len(self._sent) >= self._window:

@@ -127,7 +127,7 @@ class Speed:
             self.answered(now)
         self._answer, self._probe_ended, self._probe_began = answer, now, math.inf
 
-    def is_in_doubt(self, now: float) -> bool:
+    def is_suspected(self, now: float) -> bool:
         """Whether the node may have frozen: it has answered no recent probe, or nothing since a call that is late."""
         return now - self._silent_since > _tolerated(self._round_trip) or now - self._probe_ended > _STALE_AFTER
 

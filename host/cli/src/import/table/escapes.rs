@@ -6,7 +6,7 @@
 use crate::import::options::Quotes;
 use csv::ByteRecord;
 
-const DOUBTFUL: &str = "has backslashes that may be escapes. Use --format cqlsh for a file of COPY TO, --quotes \
+const AMBIGUOUS: &str = "has backslashes that may be escapes. Use --format cqlsh for a file of COPY TO, --quotes \
                         backslash for other escapes, or --quotes double to keep the backslashes";
 const NOT_CQLSH: &str = "has a quote or a backslash that cqlsh does not write like this. If cqlsh ran on Python 3.9 or \
                          earlier, use --quotes backslash instead of --format cqlsh";
@@ -31,7 +31,7 @@ pub(super) fn check_absent(row: &[u8], separator: u8) -> Result<(), &'static str
     // After an escaped quote, the CSV reader may have taken further rows for a part of this one.
     let line = row.split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
     let fits = |escape: &[u8], quotes| line.windows(2).any(|at| at == escape) && cells(line, separator, quotes).is_ok();
-    if fits(b"\\\"", Quotes::Backslash) || fits(b"\\\\", Quotes::Cqlsh) { Err(DOUBTFUL) } else { Ok(()) }
+    if fits(b"\\\"", Quotes::Backslash) || fits(b"\\\\", Quotes::Cqlsh) { Err(AMBIGUOUS) } else { Ok(()) }
 }
 
 /// The cells of a row without their enclosing quotes. `None` if a quote is neither escaped nor encloses a cell.

@@ -32,7 +32,7 @@ impl AdminService {
         handle.lifecycle.refresh_store_stats().await;
         let source = handle.usage_source().ok_or(OpError::NotAdmitted)?;
         let state = Arc::clone(&source.state);
-        let sample = handle.usage.fresh(source).await.map_err(|error| {
+        let sample = handle.usage.recent(source).await.map_err(|error| {
             Fault::new(Reason::Internal, format!("can't estimate the size of the keyspaces: {error}"))
         })?;
         let is_visible = |name: &str| {

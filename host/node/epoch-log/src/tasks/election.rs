@@ -18,7 +18,7 @@ use tracing::{info, warn};
 /// The pause between two checks of the timers, and between two probes of one voter.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A leader probes the voters when no majority has acknowledged it for this long.
-const DOUBT_AFTER_MS: u64 = 1_000;
+const PROBE_AFTER_MS: u64 = 1_000;
 /// The pause between two checks of whether Raft's task is blocked.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -60,11 +60,11 @@ async fn reason_to_give_way(core: &SharedLog) -> Option<&'static str> {
     if core.is_stalled() {
         return Some("its disk is stalled or full");
     }
-    let is_in_doubt = || {
+    let is_unconfirmed = || {
         let silence_ms = core.raft.metrics().borrow().millis_since_quorum_ack;
-        core.is_leader() && silence_ms.is_none_or(|silence_ms| silence_ms > DOUBT_AFTER_MS)
+        core.is_leader() && silence_ms.is_none_or(|silence_ms| silence_ms > PROBE_AFTER_MS)
     };
-    let has_majority = majority_agrees(core, can_follow, is_in_doubt).await || !is_in_doubt();
+    let has_majority = majority_agrees(core, can_follow, is_unconfirmed).await || !is_unconfirmed();
     (!has_majority).then_some("no majority of the voters answers")
 }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 /// How long a leaving node that hears of its removal waits for the entry, which says whether it has left as asked.
 const LEFT_WAIT: Duration = Duration::from_secs(5);
 
-/// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
+/// Stops this node if it has left the cluster, if another process uses its identity, if a mark keeper refuses its data
 /// directory, or if Raft has failed.
 pub(crate) async fn watch_fences(core: Arc<SharedLog>) {
     let mut state = core.state.clone();

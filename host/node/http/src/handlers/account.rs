@@ -13,7 +13,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
 use mks_admin::AccessService;
 use mks_format::fault::Fault;
-use mks_format::input::{self, Whole};
+use mks_format::input::{self, WholeNumber};
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::{AccountRequest, ChangePasswordRequest, CreateTokenRequest, RevokeTokenRequest};
 use mks_runtime::service::handle::Handle;
@@ -98,13 +98,13 @@ async fn create_token(
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Settings {
-        lifetime_ms: Whole,
+        lifetime_ms: WholeNumber,
         #[serde(default)]
         roles: Vec<String>,
     }
     audited(&caller, "ChangeAccessResponse", async {
         let form = r#"{"lifetime_ms": 86400000}, with an optional list "roles""#;
-        let Settings { lifetime_ms: Whole(lifetime_ms), roles } =
+        let Settings { lifetime_ms: WholeNumber(lifetime_ms), roles } =
             read_json(&handle, &headers, body, CHANGE_BYTES_MAX, form).await?;
         let request = request(Arc::clone(&caller), CreateTokenRequest { roles, lifetime_ms });
         Ok(AccessService::new(handle).create_token(request).await?)

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use mks_admin::AdminService;
 use mks_format::fault::Fault;
-use mks_format::input::{self, Whole};
+use mks_format::input::{self, WholeNumber};
 use mks_proto::v1::admin_server::Admin as _;
 use mks_proto::v1::{CreateKeyspaceRequest, Deletes, DropKeyspaceRequest, Durability, KeyspaceDefinition};
 use mks_runtime::service::handle::Handle;
@@ -48,7 +48,7 @@ struct Settings {
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "ttl_ms must be a whole number of milliseconds")]
 enum Milliseconds {
-    Number(Whole),
+    Number(WholeNumber),
     Text(String),
 }
 
@@ -118,7 +118,7 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
     .into();
     let ttl_ms = match ttl_ms {
         None => None,
-        Some(Milliseconds::Number(Whole(ms))) => Some(ms),
+        Some(Milliseconds::Number(WholeNumber(ms))) => Some(ms),
         Some(Milliseconds::Text(text)) => {
             Some(text.parse().map_err(|_| format!("ttl_ms is {text:?}, but must be a whole number of milliseconds"))?)
         }

@@ -69,7 +69,7 @@ impl Sampler {
     ///
     /// # Errors
     /// If the store can't be read, or no thread can be started.
-    pub async fn fresh(self: &Arc<Self>, source: SamplingInput) -> Result<Arc<Sample>, StoreError> {
+    pub async fn recent(self: &Arc<Self>, source: SamplingInput) -> Result<Arc<Sample>, StoreError> {
         let attempt = Arc::clone(&self.attempt).lock_owned().await;
         if let Some(cached) = self.latest.load_full()
             && (cached.is_current(&source) || cached.sample.was_costly && cached.taken.elapsed() < REQUEST_AGE_MAX)

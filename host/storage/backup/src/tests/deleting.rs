@@ -146,7 +146,7 @@ async fn without_claims_or_without_leases_some_order_breaks_the_new_backup() {
 }
 
 #[tokio::test]
-async fn a_backup_that_is_deleted_while_it_is_created_is_whole_or_absent() {
+async fn a_backup_that_is_deleted_while_it_is_created_is_complete_or_absent() {
     let (memory, cluster) = changed_since_old().await;
     let stopped = count_schedules(async |turns| {
         let repository = memory.copy().repository(None);

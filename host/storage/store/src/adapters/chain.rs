@@ -332,12 +332,12 @@ impl<'a> StoredParts<'a> {
     /// opened.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
-        let mut whole = true;
+        let mut is_intact = true;
         for (part, outcome) in unpacked.take(self.parts.len()) {
             value.extend_from_slice(part);
-            whole &= outcome == Unpacked::Intact;
+            is_intact &= outcome == Unpacked::Intact;
         }
-        (whole && value.len() == self.bytes).then_some(value)
+        (is_intact && value.len() == self.bytes).then_some(value)
     }
 }
 

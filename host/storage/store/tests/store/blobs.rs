@@ -71,12 +71,12 @@ fn any_damaged_byte_at_the_start_of_a_blob_costs_one_value_at_most() {
         create(&options);
         let store = open(&options).unwrap();
         let [file] = &blob_files(home.path())[..] else { panic!("the values share one file") };
-        let whole = fs::read(file).unwrap();
-        let key_at = whole.windows(key(2).len()).position(|part| part == key(2)).unwrap();
+        let intact = fs::read(file).unwrap();
+        let key_at = intact.windows(key(2).len()).position(|part| part == key(2)).unwrap();
         let mut marked = 0;
         // These bytes are the end of the previous value, the header, the key, and the start of the value.
         for at in key_at - 40..key_at + 24 {
-            let mut damaged = whole.clone();
+            let mut damaged = intact.clone();
             damaged[at] ^= 0x80;
             fs::write(file, damaged).unwrap();
             let keys = damaged_keys(&*store);

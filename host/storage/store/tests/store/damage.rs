@@ -80,10 +80,10 @@ pub(crate) fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "seg")
 }
 
-/// Whether `found` equals `whole`, except for values that are marked as damaged.
-fn has_marked_damage(found: &Contents, whole: &Contents) -> bool {
-    let mut differing = found.values().zip(whole.values()).filter(|(found, whole)| found != whole);
-    found.keys().eq(whole.keys()) && differing.all(|(found, _)| found.starts_with(&[UNREADABLE]))
+/// Whether `found` equals `intact`, except for values that are marked as damaged.
+fn has_marked_damage(found: &Contents, intact: &Contents) -> bool {
+    let mut differing = found.values().zip(intact.values()).filter(|(found, intact)| found != intact);
+    found.keys().eq(intact.keys()) && differing.all(|(found, _)| found.starts_with(&[UNREADABLE]))
 }
 
 /// The content of a file. Journals are preallocated with megabytes of zeros, which are slow to copy.
@@ -119,14 +119,14 @@ impl Content {
 }
 
 /// The damaged forms of a file, each with its description. `None` stands for a file that is gone.
-pub(crate) fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
-    let used = whole.used.len();
+pub(crate) fn damages(path: &Path, intact: &Content) -> Vec<(String, Option<Content>)> {
+    let used = intact.used.len();
     let mut damages = vec![("gone".to_owned(), None), ("emptied".to_owned(), Some(Content::of(Vec::new())))];
     if used > 1 {
-        damages.push(("cut in half".to_owned(), Some(Content::of(whole.used[..used / 2].to_vec()))));
+        damages.push(("cut in half".to_owned(), Some(Content::of(intact.used[..used / 2].to_vec()))));
     }
-    for at in [0, used / 3, used * 2 / 3, used.saturating_sub(1)].into_iter().filter(|at| *at < whole.length) {
-        damages.push((format!("flipped at {at} of {used}"), Some(whole.flipped(at, 4))));
+    for at in [0, used / 3, used * 2 / 3, used.saturating_sub(1)].into_iter().filter(|at| *at < intact.length) {
+        damages.push((format!("flipped at {at} of {used}"), Some(intact.flipped(at, 4))));
     }
     if is_fjall_blob_file(path) {
         let raised = with_raised_lengths(fs::read(path).unwrap());
@@ -182,11 +182,11 @@ pub(crate) enum Effect {
     WrongData,
 }
 
-/// What damage of the file `name` does to a store that held `whole`.
-pub(crate) fn effect(options: &Options, name: &Path, whole: &Contents) -> Effect {
+/// What damage of the file `name` does to a store that held `intact`.
+pub(crate) fn effect(options: &Options, name: &Path, intact: &Contents) -> Effect {
     match open_and_read(options) {
-        Ok(found) if found == *whole => Effect::Harmless,
-        Ok(found) if (is_blob_file(name) || is_segment(name)) && has_marked_damage(&found, whole) => Effect::Reported,
+        Ok(found) if found == *intact => Effect::Harmless,
+        Ok(found) if (is_blob_file(name) || is_segment(name)) && has_marked_damage(&found, intact) => Effect::Reported,
         Ok(_) => Effect::WrongData,
         Err(_) => Effect::Reported,
     }
@@ -213,7 +213,7 @@ fn a_corrupt_file_causes_a_typed_error_or_marked_values_or_is_harmless() {
         for n in 1..=BATCHES {
             store.apply(history::batch(n), Durability::Os).unwrap();
         }
-        let whole = conformance::contents(&*store);
+        let intact = conformance::contents(&*store);
         drop(store);
         let (mut noticed, mut harmless) = (0, 0);
         let image = Image::of(origin.path()).unwrap();
@@ -222,7 +222,7 @@ fn a_corrupt_file_causes_a_typed_error_or_marked_values_or_is_harmless() {
         for (name, original) in &image.files {
             for (what, damaged) in damages(&origin.path().join(name), original) {
                 let victim = image.write_with(name, damaged.as_ref());
-                match effect(&placed(&layout, victim.path()), name, &whole) {
+                match effect(&placed(&layout, victim.path()), name, &intact) {
                     Effect::Harmless => harmless += 1,
                     Effect::Reported => noticed += 1,
                     Effect::WrongData => panic!("{engine}: {} {what}: wrong data without an error", name.display()),

@@ -48,9 +48,9 @@ pub(crate) fn images(layout: &Options) -> ([Image; 2], Contents) {
     for n in 1..=BATCHES {
         store.apply(history::batch(n), Durability::Os).unwrap();
     }
-    let (idle, whole) = (image_when_idle(&*store, directory.path()), conformance::contents(&*store));
+    let (idle, intact) = (image_when_idle(&*store, directory.path()), conformance::contents(&*store));
     drop(store);
-    ([idle, Image::of(directory.path()).unwrap()], whole)
+    ([idle, Image::of(directory.path()).unwrap()], intact)
 }
 
 /// The offsets of the batches in a journal of fjall.
@@ -74,14 +74,14 @@ fn places(bytes: &[u8]) -> BTreeSet<usize> {
 fn no_flip_gives_wrong_data(step: usize) {
     for layout in layouts() {
         let mut wrong = Vec::new();
-        let (images, whole) = images(&layout);
+        let (images, intact) = images(&layout);
         for (image, state) in images.iter().zip(["idle", "closed"]) {
             let flips = image.files.iter().flat_map(|file| places(&file.1.used).into_iter().map(move |at| (file, at)));
             let (mut count, mut reported) = (0, 0);
             for ((name, content), at) in flips.step_by(step) {
                 let bit = xxh3_64_with_seed(&[], count) as usize % 8;
                 let victim = image.write_with(name, Some(&content.flipped(at, bit)));
-                match effect(&placed(&layout, victim.path()), name, &whole) {
+                match effect(&placed(&layout, victim.path()), name, &intact) {
                     Effect::Harmless => {}
                     Effect::Reported => reported += 1,
                     Effect::WrongData => wrong.push(format!("{}, {state}: {name:?}, {at}, bit {bit}", layout.engine)),

@@ -53,8 +53,8 @@ fn salvaged(options: &Options) -> usize {
     let is_kept = |number: &u16| {
         let (key, value) = record(*number);
         let found = store.get(Table::Records, &key).unwrap();
-        let is_whole = matches!(&scope, RebuildScope::Partitions(lost) if !lost.contains(&PartitionId(*number)));
-        assert!(found.as_ref().map_or(!is_whole, |found| *found == value), "record {number} of {scope:?}");
+        let is_complete = matches!(&scope, RebuildScope::Partitions(lost) if !lost.contains(&PartitionId(*number)));
+        assert!(found.as_ref().map_or(!is_complete, |found| *found == value), "record {number} of {scope:?}");
         found.is_some()
     };
     (0..RECORDS).filter(is_kept).count()
@@ -67,8 +67,8 @@ fn each_damaged_store_gives_most_of_its_records_and_names_the_rest() {
         fill(&placed(&layout, origin.path()));
         let image = Image::of(origin.path()).unwrap();
         let (mut cases, mut records) = (0, 0);
-        let damaged = image.files.iter().flat_map(|(name, whole)| {
-            damages(&origin.path().join(name), whole).into_iter().map(move |(what, content)| (name, what, content))
+        let damaged = image.files.iter().flat_map(|(name, intact)| {
+            damages(&origin.path().join(name), intact).into_iter().map(move |(what, content)| (name, what, content))
         });
         for (name, what, content) in damaged.step_by(3) {
             let victim = image.write_with(name, content.as_ref());
@@ -93,10 +93,10 @@ fn a_recycled_type_in_a_log_of_rocksdb_is_reported_and_costs_no_record() {
         fill(&placed(&layout, origin.path()));
         let image = Image::of(origin.path()).unwrap();
         let logs = image.files.iter().filter(|(name, _)| name.to_str().unwrap().contains(part));
-        let (name, whole) = logs.max_by_key(|(_, content)| content.used.len()).unwrap();
+        let (name, intact) = logs.max_by_key(|(_, content)| content.used.len()).unwrap();
         // The type of the third record changes from 1 to 5. A header has 7 bytes, and ends with a length and the type.
-        let next = |at: usize| at + 7 + usize::from(u16::from_le_bytes([whole.used[at + 4], whole.used[at + 5]]));
-        let damaged = whole.flipped(next(next(0)) + 6, 2);
+        let next = |at: usize| at + 7 + usize::from(u16::from_le_bytes([intact.used[at + 4], intact.used[at + 5]]));
+        let damaged = intact.flipped(next(next(0)) + 6, 2);
         let victim = image.write_with(name, Some(&damaged));
         let options = placed(&layout, victim.path());
         let refusal = open(&options).err().unwrap().to_string();

@@ -162,7 +162,7 @@ fn a_store_keeps_its_layout_if_the_disk_has_no_space_for_the_migration() {
 }
 
 #[test]
-fn the_fixture_of_format_4_opens_whole_and_compacts() {
+fn the_fixture_of_format_4_opens_intact_and_compacts() {
     let home = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xJf").arg(FIXTURE).arg("-C").arg(home.path()).status().unwrap().success());
     assert_eq!(separation_of(home.path()), separated(home.path()).value_separation_bytes);

@@ -24,7 +24,7 @@ fn fill(engine: Engine, directory: &Path) {
     }
 }
 
-fn assert_whole(store: &dyn Store, to: Engine) {
+fn assert_complete(store: &dyn Store, to: Engine) {
     history::Model::default().check(store, BATCHES);
     assert_eq!((store.stats().engine, history::last(store)), (to.name(), BATCHES));
 }
@@ -51,7 +51,7 @@ fn a_migration_to_another_engine_and_back_keeps_all_data() {
             true
         };
         let store = open_with_progress(&small(to, directory.path()), &Adapters::default(), &mut watch).unwrap();
-        assert_whole(&*store, to);
+        assert_complete(&*store, to);
         let last = reports.last().expect("progress is reported");
         assert!(last.checking && (last.from.engine, last.to.engine) == (from, to), "{last:?}");
         store.apply(history::batch(BATCHES + 1), Durability::Sync).unwrap();
@@ -82,12 +82,12 @@ fn a_migration_can_be_cancelled_at_any_point_without_any_change() {
             match open_with_progress(&small(to, directory.path()), &Adapters::default(), &mut watch) {
                 Err(error) => assert!(matches!(error, OpenError::SwapStopped { .. }), "{from} to {to}: {error}"),
                 Ok(store) => {
-                    assert_whole(&*store, to);
+                    assert_complete(&*store, to);
                     break;
                 }
             }
             assert_eq!(names(directory.path()), ["live", "lock"], "the partial copy is deleted");
-            assert_whole(&*open(&small(from, directory.path())).unwrap(), from);
+            assert_complete(&*open(&small(from, directory.path())).unwrap(), from);
         }
         assert!(reports > 6, "{from} to {to}: the migration was cancelled at {reports} places only");
     }
@@ -107,7 +107,7 @@ impl Crashed {
 
     fn assert_opens(&self, engine: Engine, step: &str) {
         let store = open(&small(engine, self.0.path())).unwrap_or_else(|e| panic!("{engine}: {step}: {e}"));
-        assert_whole(&*store, engine);
+        assert_complete(&*store, engine);
         drop(store);
         assert_eq!(names(self.0.path()), ["live", "lock"], "{engine}: {step}");
     }
@@ -124,7 +124,7 @@ fn a_crash_between_any_two_steps_leaves_a_store_that_opens_with_either_engine() 
         let (old, new, half) = (old.path(), new.path(), half.path());
         let steps: [(&[(&Path, &str)], &str); 6] = [
             (&[(old, "live"), (half, "building")], "the copy has begun"),
-            (&[(old, "live"), (new, "building")], "the copy is whole, nothing was moved"),
+            (&[(old, "live"), (new, "building")], "the copy is complete, nothing was moved"),
             (&[(old, "replaced"), (new, "building")], "the old store was renamed"),
             (&[(old, "replaced"), (new, "live")], "the new store is live, and has not opened"),
             (&[(new, "live"), (old, "building")], "the new store has opened, the old one is being deleted"),
@@ -149,7 +149,7 @@ fn after_a_crash_a_third_configuration_migrates_the_store_whose_plugins_were_loa
             let third = Options { value_separation_bytes: 200, ..small(Engine::Fjall, crashed.0.path()) };
             let migrated = migrate(&third, &Adapters::default(), &mut |_| true).unwrap();
             assert_eq!(migrated.map(|migrated| migrated.from), announced, "{from} to {to}, which is in {name}");
-            assert_whole(&*open(&third).unwrap(), Engine::Fjall);
+            assert_complete(&*open(&third).unwrap(), Engine::Fjall);
         }
     }
 }
@@ -193,7 +193,7 @@ fn a_migration_does_not_start_without_enough_free_space() {
         assert!(matches!(refused, OpenError::NoSpaceToSwap { needed: 1.., .. }), "{refused}");
         assert!(refused.to_string().contains(&format!("go back to the engine {from}")), "{refused}");
         assert_eq!(names(directory.path()), ["live", "lock"]);
-        assert_whole(&*open(&small(from, directory.path())).unwrap(), from);
+        assert_complete(&*open(&small(from, directory.path())).unwrap(), from);
     }
 }
 
@@ -238,7 +238,7 @@ fn an_engine_that_this_binary_lacks_can_not_be_read() {
         assert!(refused.to_string().contains("--features rocksdb"), "{refused}");
     }
     fs::write(&marker, text).unwrap();
-    assert_whole(&*open(&small(Engine::Fjall, directory.path())).unwrap(), Engine::Fjall);
+    assert_complete(&*open(&small(Engine::Fjall, directory.path())).unwrap(), Engine::Fjall);
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
             let engine = if torn { to } else { from };
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
             let store = open(&small(engine, &directory)).unwrap_or_else(|e| panic!("{cut}: {e}"));
-            assert_whole(&*store, engine);
+            assert_complete(&*store, engine);
             drop(store);
             drop(session);
         }

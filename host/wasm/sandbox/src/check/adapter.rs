@@ -79,15 +79,15 @@ fn try_values(
     order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;
     for ((i, outcome), found) in order().zip(outcomes).zip(page.iter()) {
-        let is_whole = outcome == Unpacked::Intact;
-        let is_given = is_whole && found == values[i];
-        if !is_whole && !found.is_empty() {
+        let is_intact = outcome == Unpacked::Intact;
+        let is_given = is_intact && found == values[i];
+        if !is_intact && !found.is_empty() {
             return Err((Law::Answer, format!("value {i} is {outcome:?}, but comes with {} bytes", found.len())));
         }
         if i != corrupt_at && !is_given {
             return Err((Law::Value, format!("value {i} comes back as {outcome:?}, with {} bytes", found.len())));
         }
-        if i == corrupt_at && is_whole && !is_given && !secrets.is_empty() {
+        if i == corrupt_at && is_intact && !is_given && !secrets.is_empty() {
             return Err((Law::Seal, format!("value {i} was changed on the disk, and `unpack` did not notice")));
         }
     }

@@ -85,7 +85,7 @@ fn write_to_wire(ring_digest: RingDigest, write: Write) -> wire::Write {
     wire::Write {
         key: Some(key_to_wire(key)),
         record: Record::of(version).with_superseded(&superseded).encode(),
-        fresh: origin.is_new(),
+        is_new: origin.is_new(),
         ordered: origin == WriteOrigin::Ordered,
         repeated_in: if let WriteOrigin::Repeat { epoch } = origin { Some(epoch.0) } else { None },
         sync: durability == Durability::Sync,
@@ -164,7 +164,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
 }
 
 fn write_from_wire(tag: Tag, sent: wire::Write) -> Result<Message, Malformed> {
-    let origin = match (sent.repeated_in, sent.fresh, sent.ordered) {
+    let origin = match (sent.repeated_in, sent.is_new, sent.ordered) {
         (Some(epoch), ..) => WriteOrigin::Repeat { epoch: Epoch(epoch) },
         (None, true, false) => WriteOrigin::Client,
         (None, true, true) => WriteOrigin::Ordered,

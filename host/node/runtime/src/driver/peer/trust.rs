@@ -4,7 +4,7 @@
 //! MAC of the challenge. The MAC is valid only on that connection, which prevents replay attacks. Only TLS stops an
 //! attacker who modifies traffic.
 //!
-//! Each call also shows the history of the caller's disk, so that a witness can refuse an old copy of a data directory.
+//! Each call also shows the history of the caller's disk, so that a mark keeper can refuse an old copy of that disk.
 
 use crate::security::{Connection, Security};
 use blake3::Hash;
@@ -27,8 +27,9 @@ const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
 /// The header with the caller's [`DiskHistory`].
 const DISK: &str = "mks-disk-bin";
-/// The header with which a witness refuses an old copy of a data directory. It has the id of the witness.
-const WITNESS: &str = "mks-witness";
+/// The header with which a mark keeper refuses an old copy of a data directory. It has the keeper's id.
+/// Its name is part of the wire format.
+const MARK_KEEPER: &str = "mks-witness";
 
 /// The header with which a member refuses a removed node. It has the id of that node.
 const REMOVED: &str = "mks-removed";
@@ -145,8 +146,8 @@ impl Trust {
             return Ok(Some(history.boot_id));
         }
         tracing::warn!(node = %from, "refused a process that runs on an old copy of a member's data directory");
-        let mut status = Status::failed_precondition(OldCopy { node: from, witness: self.me }.to_string());
-        status.metadata_mut().insert(WITNESS, MetadataValue::from(self.me.0));
+        let mut status = Status::failed_precondition(OldCopy { node: from, keeper: self.me }.to_string());
+        status.metadata_mut().insert(MARK_KEEPER, MetadataValue::from(self.me.0));
         Err(status)
     }
 
@@ -155,8 +156,8 @@ impl Trust {
         if text(status.metadata(), REMOVED).and_then(|id| id.parse().ok()) == Some(self.me.0) {
             self.marks.note_removal();
         }
-        if let Some(witness) = text(status.metadata(), WITNESS).and_then(|id| id.parse().ok()).map(NodeId) {
-            self.marks.note_refusal(OldCopy { node: self.me, witness });
+        if let Some(keeper) = text(status.metadata(), MARK_KEEPER).and_then(|id| id.parse().ok()).map(NodeId) {
+            self.marks.note_refusal(OldCopy { node: self.me, keeper });
         }
     }
 

@@ -44,26 +44,26 @@ fn is_replaceable(state: &State, node: NodeId) -> bool {
     is_accepted && state.check_has_region(node).is_ok()
 }
 
-/// The warning about a node that is down. `fresh` is the id of its replacement: a waiting node, or an unused id.
+/// The warning about a node that is down. `new_id` is the id of its replacement: a waiting node, or an unused id.
 /// It is `None` if the node can't be replaced.
-fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: Option<u64>) -> Warning {
+fn node_down_warning(handle: &Handle, state: &State, node: NodeId, new_id: Option<u64>) -> Warning {
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
     let new_disk = format!("If it has a new disk: mks node rebuild {lost}, and start it");
     let new_disk = (!state.rebuilds.requested.contains(&node)).then_some(new_disk);
-    let Some(fresh) = fresh else {
+    let Some(new_id) = new_id else {
         let steps =
             [format!("If it is lost for good: mks node leave {lost} --dead")].into_iter().chain(new_disk).collect();
         return Warning { steps, ..Code::NodeDown.warn_on(node, text, command) };
     };
-    let replacement = match state.members.contains_key(&NodeId(fresh)) {
-        true => format!("use node {fresh}, which has joined and owns nothing"),
-        false => format!("start a new node with node.id = {fresh}, an empty data directory and no bootstrap"),
+    let replacement = match state.members.contains_key(&NodeId(new_id)) {
+        true => format!("use node {new_id}, which has joined and owns nothing"),
+        false => format!("start a new node with node.id = {new_id}, an empty data directory and no bootstrap"),
     };
     let mut steps = vec![
         format!("If it is lost for good: {replacement}"),
-        format!("Then give it the data of {node}: mks node replace {lost} --by {fresh} --wait"),
+        format!("Then give it the data of {node}: mks node replace {lost} --by {new_id} --wait"),
     ];
     steps.extend(new_disk);
     Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }

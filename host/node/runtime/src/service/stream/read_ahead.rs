@@ -25,7 +25,7 @@ const GROWTH: u64 = 3;
 const BYTES_MAX: u64 = 4 << 20;
 /// A page counts for the rate limits when it is used. So the window holds only this fraction of a second's bytes.
 const RATE_DIVISOR: u64 = 8;
-/// A client that has paused for longer gets fresh pages.
+/// A client that has paused for longer gets pages that are read again.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The fields of [`Answer::Listed`].

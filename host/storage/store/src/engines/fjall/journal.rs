@@ -44,10 +44,10 @@ const PADDING_READ_BYTES: usize = 64 << 10;
 /// How a journal ends.
 enum Ending {
     /// Only zero padding follows the last valid batch.
-    Whole,
+    Intact,
     /// The bytes in this range are no valid batch.
     Torn(Range<u64>),
-    /// The batch at this offset is whole, but its sequence number, or that of the batch before it, is wrong.
+    /// The batch at this offset is intact, but its sequence number, or that of the batch before it, is wrong.
     OutOfOrder(u64),
 }
 
@@ -62,7 +62,7 @@ pub(super) fn check(directory: &Path) -> Result<(), StoreError> {
     let mut seqno_min = 0;
     for (i, (_, path)) in journals.iter().enumerate() {
         let why = match read_journal(path, &mut seqno_min).map_err(io)? {
-            Ending::Whole => continue,
+            Ending::Intact => continue,
             Ending::Torn(bytes) if i + 1 == journals.len() => {
                 cut(path, bytes, &directory.with_file_name("cut")).map_err(io)?;
                 continue;
@@ -127,7 +127,7 @@ fn read_journal(path: &Path, seqno_min: &mut u64) -> io::Result<Ending> {
         *seqno_min = seqno + 1;
         end += bytes;
     }
-    Ok(content_end(file.get_ref(), end)?.map_or(Ending::Whole, |content_end| Ending::Torn(end..content_end)))
+    Ok(content_end(file.get_ref(), end)?.map_or(Ending::Intact, |content_end| Ending::Torn(end..content_end)))
 }
 
 /// The offset after the file's last byte other than zero. `None` if there is no such byte at `from` or later.
@@ -198,8 +198,8 @@ fn read_batch(source: &mut impl Read) -> io::Result<Option<(u64, u64)>> {
         }
     }
     let Some([END, tail @ ..]) = read_array::<13>(source)? else { return Ok(None) };
-    let whole = tail[..8] == hash.digest().to_le_bytes() && tail[8..] == TRAILER;
-    Ok(whole.then_some((length + 13, u64::from_le_bytes(seqno))))
+    let is_intact = tail[..8] == hash.digest().to_le_bytes() && tail[8..] == TRAILER;
+    Ok(is_intact.then_some((length + 13, u64::from_le_bytes(seqno))))
 }
 
 fn read_item(source: &mut impl Read, hash: &mut Xxh3) -> io::Result<Option<u64>> {

@@ -54,7 +54,7 @@ pub(super) fn vote_to_wire(vote: Vote) -> Body {
         Vote::Report(report) => WireVote::Report(VoteReport {
             record: report.version.map(|version| Record::of(version).encode()).unwrap_or_default(),
             digest: report.digest,
-            doubt: report.unvoted.0,
+            unvoted: report.unvoted.0,
             purged: report.purged.written.0,
             purged_expiry_ms: report.purged.expired_ms,
         }),
@@ -68,11 +68,11 @@ pub(super) fn vote_to_wire(vote: Vote) -> Body {
 
 pub(super) fn vote_from_wire(wire: wire::Vote) -> Result<Vote, Malformed> {
     Ok(match wire.vote.ok_or(Malformed("an answer without an outcome"))? {
-        WireVote::Report(VoteReport { record, digest, doubt, purged, purged_expiry_ms }) => {
+        WireVote::Report(VoteReport { record, digest, unvoted, purged, purged_expiry_ms }) => {
             Vote::Report(Box::new(Report {
                 version: if record.is_empty() { None } else { Some(single_version(&record)?.0) },
                 digest,
-                unvoted: Hlc(doubt),
+                unvoted: Hlc(unvoted),
                 purged: Purged { written: Hlc(purged), expired_ms: purged_expiry_ms },
             }))
         }

@@ -39,9 +39,9 @@ pub(in crate::service::status) fn not_ready(handle: &Handle) -> Option<Warning> 
     let (state, view) = (handle.state.load(), handle.view.load());
     let stage = state.rebuilds.stage(handle.node).filter(|stage| *stage != RebuildStage::Requested)?;
     let others = || view.peers.iter().filter(|peer| state.has_living(peer.node));
-    let is_whole = |peer: &PeerView| (peer.alive || peer.linked) && state.rebuilds.stage(peer.node).is_none();
+    let is_complete = |peer: &PeerView| (peer.alive || peer.linked) && state.rebuilds.stage(peer.node).is_none();
     // Just after a start, no peer is linked yet.
-    let is_needed = others().any(|peer| peer.linked) && !others().any(is_whole);
+    let is_needed = others().any(|peer| peer.linked) && !others().any(is_complete);
     (!is_needed).then(|| rebuilding(&state, handle.node, stage))
 }
 
