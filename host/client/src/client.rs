@@ -129,7 +129,7 @@ impl Client {
     /// When `region` is [`ALL_REGIONS`].
     pub fn with_region(self, region: &str) -> Result<Self, Error> {
         if region == ALL_REGIONS {
-            let message = "a client stays in one region; for requests to all, set `region` in their options";
+            let message = "a client stays in one region; to reach all regions, set `region` in a request's options";
             return Err(refusal(Code::InvalidArgument, "INVALID", message).into());
         }
         Ok(Self { configured_region: region.to_owned(), routes: None, ..self })

@@ -29,7 +29,7 @@ impl Client {
         let apply = Some(ApplyRequest { key: Some(key), operation, options: None });
         let answer = self.apply_and_view(ApplyAndViewRequest { apply, question: Bytes::new() }).await?.answer;
         str::from_utf8(&answer).ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
-            let message = "the operation was applied, but the value is no whole number; use `apply_and_view`";
+            let message = "the operation was applied, but the value is not an integer; use `apply_and_view`";
             refusal(Code::Internal, "INTERNAL", message).into()
         })
     }

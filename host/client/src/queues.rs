@@ -54,8 +54,8 @@ impl Queues {
         for key in keys {
             let mut place = self.writes.join(name_of(key));
             if !place.wait(limit).await {
-                let message = "the write waited too long behind others of this client and key, and was not sent. \
-                               Nothing was changed; send fewer at once";
+                let message = "the write waited too long behind this client's other writes to the same key, and was \
+                               not sent. Nothing was changed; send fewer writes at once";
                 return Err(refusal(Code::ResourceExhausted, "BUSY", message).into());
             }
             places.push(place);

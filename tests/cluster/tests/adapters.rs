@@ -102,7 +102,7 @@ async fn an_encrypting_node_works_with_plain_nodes_and_repairs_corruption() {
     for counter in ["mks_adapter_damaged_total", "mks_adapter_foreign_total"] {
         assert!(metric(&metrics, counter, &["adapter=\"encrypt\""]) >= 1.0, "{counter}");
     }
-    assert!(cluster.node(2).log().contains("values name another key or form"));
+    assert!(cluster.node(2).log().contains("written with another encryption key or format"));
     assert_eq!(held(&cluster.node(2).client()).await, KEYS);
     assert!(cluster.node_mut(2).terminate().success());
     let shown = contains_text(&cluster.node(2).data_dir().join("store"), &format!("value of {:04}", 7));

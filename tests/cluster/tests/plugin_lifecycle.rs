@@ -378,8 +378,8 @@ async fn an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files() {
     };
     let refused = [
         (file("empty.wasm", b""), "INVALID", "is empty"),
-        (file("text.wasm", b"a text"), "BAD_PLUGIN", "no valid WebAssembly component"),
-        (file("half.wasm", &intact[..intact.len() / 2]), "BAD_PLUGIN", "no valid WebAssembly component"),
+        (file("text.wasm", b"a text"), "BAD_PLUGIN", "not a valid WebAssembly component"),
+        (file("half.wasm", &intact[..intact.len() / 2]), "BAD_PLUGIN", "not a valid WebAssembly component"),
         (file("large.wasm", &vec![0; 33 << 20]), "TOO_LARGE", "the limit is 33554432"),
         (built.adapter.clone(), "BAD_PLUGIN", "tuned is a storage adapter"),
         (built.lawless.clone(), "LAWLESS", "breaks a law"),

@@ -114,7 +114,7 @@ fn invalid_plugin_commands_are_refused_with_advice() {
     let path = |name: &str| home.path().join(name).to_string_lossy().into_owned();
     std::fs::write(home.path().join("text.wasm"), "no component").unwrap();
     let refusals: [(&[&str], i32, &str); 7] = [
-        (&["plugin", "check", &path("text.wasm")], 1, "no valid WebAssembly component"),
+        (&["plugin", "check", &path("text.wasm")], 1, "not a valid WebAssembly component"),
         (&["plugin", "check", &path("nothing.wasm")], 1, "can't be read"),
         (&["plugin", "new", "Big_One"], 2, "use 1 to 64 of a-z"),
         (&["plugin", "new", "big", "--directory", &path("")], 1, "nothing was written. Choose another name"),

@@ -21,7 +21,7 @@ pub struct Credentials {
 
 /// The error for a token that is not a valid header value.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("a token is one line of ASCII; copy it whole, and nothing else")]
+#[error("a token is one line of ASCII; copy the entire token, without any text around it")]
 pub struct MalformedToken;
 
 impl Credentials {

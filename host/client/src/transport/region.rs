@@ -131,7 +131,8 @@ impl Home {
     pub(crate) fn explain(&self, error: Error) -> Error {
         match error {
             Error::Unreachable(mut tries) if !self.name.is_empty() => {
-                let reason = "none of its nodes is available, and this client does not ask other regions".to_owned();
+                let reason =
+                    "none of its nodes is available, and this client does not fail over to other regions".to_owned();
                 tries.push(Attempt { address: format!("region {:?}", self.name), reason, detail: None });
                 self.check().err().unwrap_or(Error::Unreachable(tries))
             }

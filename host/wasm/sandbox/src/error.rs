@@ -10,7 +10,7 @@ pub enum SandboxError {
     #[error("plugins can't run here: {0}")]
     Engine(String),
     /// The directory for compiled code can't be used.
-    #[error("the plugin directory {directory} can't be used: {reason}; make it writable for the node, or name another")]
+    #[error("the plugin directory {directory} can't be used: {reason}; make it writable, or choose another directory")]
     Directory {
         directory: PathBuf,
         /// The error from the OS.
@@ -37,8 +37,8 @@ pub enum SandboxError {
     },
     /// A resolver that decides by metadata alone exceeds its lower size limit.
     #[error(
-        "the component {component} has {bytes} bytes. The limit in the world `resolver` is {bytes_max}, because all \
-         requests of a node wait for its calls. Make it smaller, or write it as a `value-resolver`"
+        "the component {component} has {bytes} bytes. A plugin of the kind `resolver` may have only {bytes_max}, \
+         because its calls block all other requests of the node. Make it smaller, or write it as a `value-resolver`"
     )]
     ResolverTooLarge {
         /// The plugin's name or file path.
@@ -47,7 +47,7 @@ pub enum SandboxError {
         bytes_max: usize,
     },
     /// The bytes are not a valid component.
-    #[error("{component} is no valid WebAssembly component: {reason}")]
+    #[error("{component} is not a valid WebAssembly component: {reason}")]
     Malformed {
         /// The plugin's name or file path.
         component: String,
@@ -81,7 +81,7 @@ pub enum SandboxError {
         found: String,
     },
     /// The component is valid, but is not the required kind of plugin.
-    #[error("the component {component} is of another kind: it must export {expected}, and exports {found}")]
+    #[error("the component {component} is the wrong kind of plugin: it must export {expected}, and exports {found}")]
     WrongWorld {
         /// The plugin's name or file path.
         component: String,
@@ -147,8 +147,8 @@ pub enum SandboxError {
     Refused { adapter: String, reason: String },
     /// A storage adapter asks to transform stored values, but does not export the WIT interface for that.
     #[error(
-        "the storage adapter {adapter} asks for {sees} of all operations, but does not export {expected}. Build it as \
-         a `value-adapter`, or let it ask for none"
+        "the storage adapter {adapter} asks to see {sees} of all operations, but does not export {expected}. Build it \
+         as a `value-adapter`, or remove that request from its plan"
     )]
     Interception {
         adapter: String,

@@ -445,7 +445,7 @@ impl Sandbox {
     ) -> Result<StoragePlan, SandboxError> {
         let config = AdapterConfig { options: options.to_vec(), secrets: Vec::new(), memory_budget };
         let OpenedAdapter { info, plan, .. } = self.adapter(source, &config)?;
-        let reason = || "it names no engine, so an adapter that does must follow it".to_owned();
+        let reason = || "it names no engine; list an adapter that selects an engine after it".to_owned();
         plan.ok_or_else(|| SandboxError::BadPlan { adapter: info.name, reason: reason() })
     }
 

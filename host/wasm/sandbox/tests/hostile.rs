@@ -222,7 +222,7 @@ fn a_small_component_that_expands_too_much_is_rejected() {
     let inner = format!("(component $b (component $a) {})", "(instance (instantiate $a))".repeat(40));
     let text = format!("(component {inner} {})", "(instance (instantiate $b))".repeat(40));
     let error = refusal(&sandbox, &wat::parse_str(text).expect("a component"));
-    assert!(matches!(&error, SandboxError::Malformed { reason, .. } if reason.contains("written out")), "{error}");
+    assert!(matches!(&error, SandboxError::Malformed { reason, .. } if reason.contains("are expanded")), "{error}");
     assert_still_works(&sandbox);
 }
 
@@ -262,7 +262,7 @@ fn a_forbidden_import_is_rejected_with_advice() {
     let wasi = r#"(component (import "wasi:cli/stdout@0.2.0" (instance (export "get" (func (result u64))))))"#;
     let siblings =
         r#"(component (import "my-key-store:resolver/other@0.1.1" (instance (export "f" (func (result u64))))))"#;
-    for (text, fix) in [(wasi, "`mks plugin build`"), (siblings, "the contract of this release")] {
+    for (text, fix) in [(wasi, "`mks plugin build`"), (siblings, "the WIT files of this release")] {
         let error = refusal(&sandbox, &wat::parse_str(text).expect("a component")).to_string();
         assert!(error.contains(fix), "{error}");
     }
@@ -422,6 +422,6 @@ mod real_time {
             assert!(calls < 100, "the slow resolver was not suspended");
         }
         let suspended = sandbox.suspended();
-        assert!(matches!(&suspended[..], [(_, reason)] if reason.contains("it is slow")), "{suspended:?}");
+        assert!(matches!(&suspended[..], [(_, reason)] if reason.contains("slow calls blocked")), "{suspended:?}");
     }
 }

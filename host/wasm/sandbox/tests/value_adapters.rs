@@ -164,8 +164,8 @@ fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
     let bodies = [
         (fewer.as_str(), "1 rows for 2"),
         (&more, "9 rows for 2"),
-        (&overlap, "overlap"),
-        (&short, "overlap"),
+        (&overlap, "offsets must ascend"),
+        (&short, "offsets must ascend"),
         (&grown, "a value of 3 bytes into 4997"),
         ("unreachable", "unreachable"),
         (endless, "no answer within 500 ms"),

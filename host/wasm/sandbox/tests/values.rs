@@ -140,7 +140,7 @@ fn values_can_only_be_read_during_by_value() {
     let hash = sandbox.install_resolver("peeks.wasm", &component).expect("a resolver");
     let resolved = sandbox.resolve(hash, &conflicts(1));
     assert!(
-        matches!(&resolved, Err(ResolveError::Failed(said)) if said.contains("outside of by-value")),
+        matches!(&resolved, Err(ResolveError::Failed(said)) if said.contains("outside of `by-value`")),
         "{resolved:?}"
     );
 }

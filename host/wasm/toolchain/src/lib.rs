@@ -126,7 +126,7 @@ pub fn find(target: Target) -> Result<Toolchain, String> {
         return Ok(debian);
     }
     Err(format!(
-        "plugins need a Rust compiler for {name}, and there is none. Do one of these:\n\
+        "plugins need a Rust compiler for {name}, and none is installed. Do one of these:\n\
          - rustup target add {name}\n\
          - apt-get install cargo-web rustc-web rust-web-src lld wasi-libc   (Debian; missing here: {})",
         lacks.join(", ")

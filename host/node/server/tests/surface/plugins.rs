@@ -27,7 +27,7 @@ async fn truncated_oversized_or_invalid_uploads_are_refused_and_leave_no_file() 
         (vec![piece(4, b"four"), piece(4, b"and more")], Code::InvalidArgument, "ended after 12 of 4 bytes"),
         (vec![piece(200 << 20, b"begin")], Code::ResourceExhausted, "209715200 bytes, the limit is 33554432"),
         (vec![piece(u64::MAX, b"begin")], Code::ResourceExhausted, "the limit is 33554432"),
-        (vec![piece(6, b"a text")], Code::InvalidArgument, "no valid WebAssembly component"),
+        (vec![piece(6, b"a text")], Code::InvalidArgument, "not a valid WebAssembly component"),
     ];
     for (pieces, code, why) in uploads {
         let refused = error_of(&admin.install_plugin(tokio_stream::iter(pieces)).await.unwrap_err());

@@ -64,7 +64,7 @@ fn try_values(
         secret.len() >= SECRET_BYTES_MIN && packed.values.windows(secret.len()).any(|bytes| bytes == secret)
     };
     if let Some((name, _)) = secrets.iter().find(|(_, secret)| shows(secret)) {
-        return Err((Law::Seal, format!("the secret `{name}` is in the bytes that the engine stores")));
+        return Err((Law::Seal, format!("the secret `{name}` appears unencrypted in the bytes to be stored")));
     }
     let names: Vec<&[u8]> = given.names().collect();
     let values: Vec<&[u8]> = given.iter().collect();

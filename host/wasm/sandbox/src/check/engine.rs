@@ -90,7 +90,9 @@ impl TestedEngine {
         match (location, value) {
             (None, None) => Ok(()),
             (Some(at), Some(value)) if at.file.is_empty() || at.read(&self.files).as_deref() == Some(value) => Ok(()),
-            (Some(at), Some(_)) => Err(format!("the value is not at {at:?}, or has another checksum")),
+            (Some(at), Some(_)) => {
+                Err(format!("`locate` returns {at:?}, but the bytes or the checksum there are wrong"))
+            }
             (Some(_), None) => Err("`locate` finds a key that does not exist".into()),
             (None, Some(_)) => Err("`locate` misses a key".into()),
         }
@@ -98,7 +100,8 @@ impl TestedEngine {
 
     /// Compares the locations in a table with `entries`, which are in the order of the scan.
     fn check_locations(&mut self, view: u32, table: u8, is_reverse: bool, entries: &[Entry]) -> Result<(), String> {
-        let differs = || format!("`locate-range` and `scan` find other keys in table {table} (reverse: {is_reverse})");
+        let differs =
+            || format!("`locate-range` and `scan` return different keys in table {table} (reverse: {is_reverse})");
         let mut range = whole_table(table);
         let mut entries = entries.iter();
         loop {
@@ -122,7 +125,11 @@ impl TestedEngine {
         if memory.used_bytes < memory.limit_bytes && memory.limit_bytes <= self.memory_bytes {
             return Ok(());
         }
-        Err(format!("with a few keys and {} bytes of memory, it reports {memory:?}", self.memory_bytes))
+        Err(format!(
+            "it reports {memory:?} for a few keys. Its use must be below its limit, and that limit must not exceed \
+             the {} bytes of memory that it was given",
+            self.memory_bytes
+        ))
     }
 }
 

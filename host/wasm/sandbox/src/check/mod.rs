@@ -271,7 +271,11 @@ fn with_instance<I, T, E>(
 
 /// Fails after the deadline of a check. One history makes hundreds of calls, so it could otherwise take minutes.
 fn check_time(until: Option<Instant>) -> Result<(), String> {
-    if until.is_some_and(|until| Instant::now() >= until) { Err("the check has no time left".into()) } else { Ok(()) }
+    if until.is_some_and(|until| Instant::now() >= until) {
+        Err("the check has reached its time limit".into())
+    } else {
+        Ok(())
+    }
 }
 
 struct TestedResolver<'a> {

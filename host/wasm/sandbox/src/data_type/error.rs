@@ -24,7 +24,7 @@ pub enum DataTypeError {
     /// The operation would grow a CRDT value whose calls already need much of their time.
     #[error(
         "the data type is too slow to let this value grow: {what} takes {ms} ms, and the limit is {ms_max}. \
-         Remove something if the value is large, or else make the plugin faster"
+         Remove something from the value if it is large. Otherwise make the plugin faster"
     )]
     TooSlow { what: &'static str, ms: u64, ms_max: u64 },
     /// The component trapped, or ran out of time or memory.

@@ -191,7 +191,7 @@ impl NativeCodeCache {
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_atomic(&self.record, record.as_bytes())
         {
-            tracing::warn!(%error, "the record of the plugin cache can't be written; the next start compiles again");
+            tracing::warn!(%error, "can't write the index of the plugin cache; the next start compiles again");
         }
         *self.known.lock() = tree;
         removed.sort();

@@ -41,7 +41,10 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
             Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
             _ => {}
         }
-        ensure!(nested <= NESTED_MAX, "it contains more than {NESTED_MAX} modules and components: link them");
+        ensure!(
+            nested <= NESTED_MAX,
+            "it contains more than {NESTED_MAX} modules and components: link them into fewer"
+        );
     }
     Expansion::default().component(component, &BTreeMap::new())?;
     Ok(())
@@ -64,8 +67,8 @@ fn check_depth(depth: usize) -> Result<()> {
 fn check_parts(parts: u64) -> Result<()> {
     ensure!(
         parts <= PARTS_MAX,
-        "it has more than {PARTS_MAX} parts once the compiler has written out its nested components, types and \
-         instances at each use: make fewer instances, and smaller types"
+        "it has more than {PARTS_MAX} parts once its nested components, types and instances are expanded \
+         at each use: use fewer instances and smaller types"
     );
     Ok(())
 }
@@ -390,7 +393,10 @@ impl<'a> Expansion<'a> {
 /// Builds the error for a plugin that passes a module, component or value between its nested components. Such a
 /// plugin's size can't be estimated, and no toolchain produces one.
 fn passed_on_error(kind: Kind) -> Error {
-    anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
+    anyhow!(
+        "it passes a {} between nested components: instantiate it where it is defined, and pass the instance",
+        kind.desc()
+    )
 }
 
 /// Returns the types of the fields, cases or elements of `ty`. An entry is `None` for a flag or a case that carries no
@@ -470,7 +476,7 @@ mod tests {
             assert_eq!(checked(&nested(levels, instances)), Ok(()), "{levels}, {instances}");
         }
         for (levels, instances) in [(2, 40), (3, 900)] {
-            assert_refused(&nested(levels, instances), "make fewer instances");
+            assert_refused(&nested(levels, instances), "use fewer instances");
         }
     }
 

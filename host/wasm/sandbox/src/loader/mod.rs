@@ -290,9 +290,9 @@ fn import_advice(import: &str) -> &'static str {
         "compile a core module for wasm32-wasip1 or wasm32-unknown-unknown, and give it to `mks plugin build`, which \
          puts WASI into the component"
     } else if import.starts_with(OWN_PACKAGES) {
-        "build it against the contract of this release, where this kind of plugin has no such import"
+        "build it against the WIT files of this release, which don't offer this import to this kind of plugin"
     } else {
-        "remove the code that needs it; the arguments of a call have all that it may know"
+        "remove the code that needs it; a plugin may use only the arguments of its calls"
     }
 }
 
@@ -309,7 +309,8 @@ pub(crate) fn check_info(component: &str, name: &str, version: &str) -> Result<(
     if is_name && is_version {
         return Ok(());
     }
-    let reason = format!("it calls itself `{name}`, version `{version}`; a name must be 1 to 64 of a-z, 0-9 and `-`");
+    let reason =
+        format!("its name is `{name}`, version `{version}`; a name must be 1 to 64 characters of a-z, 0-9 and `-`");
     Err(SandboxError::Failed { component: component.to_owned(), reason: shorten(reason) })
 }
 

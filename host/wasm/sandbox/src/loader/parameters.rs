@@ -23,7 +23,7 @@ pub enum ParametersError {
     TooLarge(usize),
     #[error("a parameter can't be named {0:?}: use 1 to {NAME_BYTES_MAX} of a-z, 0-9, '.', '_' and '-'")]
     BadName(String),
-    #[error("the parameters in the component are damaged; bind them again")]
+    #[error("the parameters in the component are damaged; install the original plugin with its parameters again")]
     Damaged,
 }
 

@@ -346,7 +346,8 @@ impl Resolver {
     ) -> Result<Outcome, ResolveError> {
         let Instance { store, settle, .. } = instance;
         let settle = settle.as_ref();
-        let settle = settle.ok_or_else(|| ResolveError::Failed("it does not resolve by value".into()))?;
+        let settle = settle
+            .ok_or_else(|| ResolveError::Failed("it has no `by-value` function, so it can't read the values".into()))?;
         let rows = versions.nodes.len();
         if versions.len() != 1 || values.values.len() != rows {
             let conflicts = versions.len();

@@ -142,7 +142,8 @@ impl CircuitBreaker {
         }
         recent.slow.clear();
         drop(recent);
-        let detail = format!("as it is slow, and blocked all keyspaces for {} ms within a second", all.as_millis());
+        let detail =
+            format!("the last because slow calls blocked all keyspaces for {} ms of one second", all.as_millis());
         self.count_failure(now, FailureOrigin::default(), &detail);
     }
 
@@ -231,7 +232,7 @@ mod tests {
         assert_eq!(suspends(100, 1_000, ms(9)), None, "9 us for each conflict");
         for (calls, conflicts, work) in [(13, 1, ms(20)), (6, 0, ms(50)), (300, 199, ms(1)), (100, 1_000, ms(10))] {
             let reason = suspends(calls, conflicts, work).expect("slow calls take more than 250 ms per second");
-            assert!(reason.contains("5 failures within a minute") && reason.contains("it is slow"), "{reason}");
+            assert!(reason.contains("5 failures within a minute") && reason.contains("slow calls blocked"), "{reason}");
         }
         let (circuit_breaker, begin) = (CircuitBreaker::default(), Instant::now());
         for second in 0..FAULTS_MAX as u32 - 1 {

@@ -425,11 +425,11 @@ pub(crate) fn shorten(text: String) -> String {
 /// value ends.
 pub(crate) fn check_shape(values: &[u8], ends: &[u32], rows: usize) -> Result<(), String> {
     if ends.len() != rows {
-        return Err(format!("it gave {} rows for {rows}", ends.len()));
+        return Err(format!("it returned {} rows for {rows} input rows", ends.len()));
     }
     let last = ends.last().map_or(0, |end| *end as usize);
     if !ends.is_sorted() || last != values.len() {
-        return Err(format!("its rows end at offset {last} of {} bytes, or overlap", values.len()));
+        return Err(format!("its row offsets must ascend and end at byte {}; the last is {last}", values.len()));
     }
     Ok(())
 }

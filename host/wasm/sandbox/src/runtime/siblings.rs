@@ -7,7 +7,9 @@ use super::values::Siblings;
 impl HostState {
     fn current_siblings(&mut self) -> wasmtime::Result<&mut Siblings> {
         self.siblings.as_mut().ok_or_else(|| {
-            wasmtime::format_err!("it reads values outside of by-value: answer 0xffffffff to be asked by value")
+            wasmtime::format_err!(
+                "it reads values outside of `by-value`. To get a call of `by-value`, return 0xffffffff"
+            )
         })
     }
 }

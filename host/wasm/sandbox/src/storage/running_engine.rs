@@ -253,7 +253,7 @@ fn check_keys(rows: &Rows, range: &KeyRange, is_reverse: bool, is_last: bool) ->
         return Err("a page of a scan has keys outside the range, or not in order".to_owned());
     }
     if rows.name_ends.is_empty() && !is_last {
-        Err("a page of a scan is empty and not the last one".to_owned())
+        Err("a scan returned an empty page that is not the last one".to_owned())
     } else {
         Ok(())
     }

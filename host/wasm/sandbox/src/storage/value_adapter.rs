@@ -151,8 +151,9 @@ pub(crate) fn start(
         let form = shorten(form);
         let kept = settings.len();
         return Err(failed(format!(
-            "it asks for the form `{form}`, {random_bytes} random bytes per value and {kept} bytes of settings. The \
-             limits are 1 to {FORM_CHARS_MAX} printable characters, {RANDOM_BYTES_MAX} and {SETTINGS_BYTES_MAX} bytes"
+            "it exceeds a limit: it asks for the form `{form}` (1 to {FORM_CHARS_MAX} printable characters), \
+             {random_bytes} random bytes per value (at most {RANDOM_BYTES_MAX}) and {kept} bytes of settings (at most \
+             {SETTINGS_BYTES_MAX})"
         )));
     }
     started.form = format!("{} {form}", info.name);
@@ -245,7 +246,11 @@ impl ValueAdapter {
         let foreign = before + values;
         // Warn only when the count reaches a power of two, because every read of an undecodable value counts again.
         if foreign.checked_ilog2() > before.checked_ilog2() {
-            tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
+            tracing::warn!(
+                adapter = self.name,
+                foreign,
+                "values were written with another encryption key or format, so they are treated as damaged"
+            );
         }
     }
 
