@@ -207,15 +207,13 @@ fn with_key_in_message(partition_key: &[u8], fault: Fault) -> Fault {
 pub(crate) async fn capacity(handle: &Handle, sizes: &[RestoreSize]) -> CapacityResponse {
     let reports = diagnose(handle).await.nodes;
     let state = handle.state.load_full();
-    let own_reserve = handle.store_stats().disk.map_or(0, |disk| disk.reserve_bytes);
     let share = |node: NodeId, size: &RestoreSize| {
         let n = size.n.min(state.ring_width().into()) as u8;
         let owned = state.partitions().filter(|partition| state.owners(*partition, n).contains(&node)).count();
         size.bytes.saturating_mul(owned as u64) >> state.partition_bits
     };
     let of_node = |report: &NodeReport| {
-        // A node of an earlier release does not report its reserve.
-        let reserve = report.disk_reserve_bytes.unwrap_or(own_reserve);
+        let reserve = report.disk_reserve_bytes?;
         Some(NodeCapacity {
             node: report.node,
             needed_bytes: sizes.iter().map(|size| share(NodeId(report.node), size)).fold(0, u64::saturating_add),

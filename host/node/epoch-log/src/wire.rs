@@ -169,8 +169,8 @@ pub(super) struct Envelope<T> {
     pub(super) message: T,
 }
 
-/// Asks a node for its view of the log. No candidate has so low a vote, so an older release refuses it, and still
-/// answers with its own vote and its last entry.
+/// Asks a node for its view of the log. No candidate has so low a vote, so Raft refuses it, and still answers with
+/// its own vote and its last entry.
 pub(super) fn probe_request() -> VoteRequest<u64> {
     VoteRequest::new(Vote::default(), None)
 }
@@ -179,7 +179,7 @@ pub(super) fn probe_request() -> VoteRequest<u64> {
 #[derive(Debug)]
 pub(super) struct Probed {
     pub(super) raft: VoteResponse<u64>,
-    /// `None` from older releases.
+    /// `None` from releases before 0.3.0, which may still vote while the upgraded members wait for them.
     pub(super) view: Option<LogView>,
 }
 

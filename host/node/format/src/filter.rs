@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 /// The filter of a request that names none.
 pub const DEFAULT_FILTER: &str = "json-select";
 
-/// Before the name of a validator, this names the filter that returns what the validator refuses. Earlier releases know
-/// no such filter, so they can't return the accepted values instead.
+/// Before the name of a validator, this names the filter that returns what the validator refuses.
 pub const REFUSED_BY: &str = "refused-by:";
 
 /// The comparisons, each with its operator in the argument of `json-select`. Longer signs come first.

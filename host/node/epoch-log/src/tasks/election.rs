@@ -89,7 +89,7 @@ async fn campaign(core: &SharedLog) {
     let would_vote = |probed: &Probed| {
         let is_free = match probed.view {
             Some(view) => !view.has_leader && !view.is_stalled,
-            // A voter of an older release becomes a candidate when its leader is silent, if it knows that it votes.
+            // A voter from before 0.3.0 becomes a candidate when its leader is silent, if it knows that it votes.
             None => !probed.raft.vote.is_committed() || probed.raft.last_log_id < voters_since,
         };
         is_free && probed.raft.last_log_id <= last_log

@@ -13,7 +13,7 @@ pub struct PeerFrame {
     pub from: NodeId,
     pub clock: Clocks,
     pub timing: FrameTiming,
-    /// The time on the peer's monotonic clock that this node must echo. `None` for bulk frames and older releases.
+    /// The time on the peer's monotonic clock that this node must echo. `None` for bulk frames.
     pub sent_us: Option<MonoUs>,
     /// The feature level that the peer supports.
     pub level: u32,

@@ -101,7 +101,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };
     if path.ends_with("/Unlisted") && reason(&status) == "FORBIDDEN" {
-        // Clients recognize a node of an earlier release by this text.
+        // Clients of 0.4.0 recognize an unknown call by this text.
         assert!(status.message().starts_with("permission denied: this node does not know the method"), "{status}");
         assert_eq!(mks_proto::detail_of(&status).unwrap().cause(), mks_proto::v1::ErrorCause::UnknownCall);
     }

@@ -24,7 +24,7 @@ impl Sandbox {
         self.activity(hash).map(|activity| activity.remarks()).unwrap_or_default()
     }
 
-    /// Whether a component imports parameters, which nodes of earlier releases don't offer.
+    /// Whether a component imports parameters.
     ///
     /// # Errors
     /// As for [`Self::imports`].

@@ -17,7 +17,7 @@ pub fn to_wire(sent_us: MonoUs, echo_us: Option<MonoUs>, report: SpeedReport) ->
     }
 }
 
-/// Reads the timing of a frame. That of an older release has no echo and no delays.
+/// Reads the timing of a frame.
 #[must_use]
 pub fn from_wire(frame: &Frame, is_bulk: bool) -> FrameTiming {
     let timing = frame.timing.unwrap_or_default();

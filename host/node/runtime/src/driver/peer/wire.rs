@@ -129,7 +129,7 @@ impl Reports for PeerWire {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
             let answer = channel
                 .call(DiagnoseRequest {}, |mut client, request| async move { in_time(client.report(request)).await });
-            await_report(answer, "it runs an older release; ask it with `mks status`").await
+            answer.await.map_err(|status| reason(&status))
         })
     }
 
@@ -138,7 +138,7 @@ impl Reports for PeerWire {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
             let answer =
                 channel.call(request, |mut client, request| async move { in_time(client.load(request)).await });
-            await_report(answer, "it runs an older release, which keeps no history").await
+            answer.await.map_err(|status| reason(&status))
         })
     }
 
@@ -152,7 +152,7 @@ impl Reports for PeerWire {
             let request = PluginLogRequest { hash: plugin.0.to_vec().into() };
             let answer =
                 channel.call(request, |mut client, request| async move { in_time(client.plugin_log(request)).await });
-            await_report(answer, "it runs an older release").await
+            answer.await.map_err(|status| reason(&status))
         })
     }
 
@@ -171,14 +171,6 @@ impl Reports for PeerWire {
 async fn in_time<R>(attempt: impl Future<Output = Result<R, tonic::Status>>) -> Result<R, tonic::Status> {
     let answer = tokio::time::timeout(REPORT_TIMEOUT, attempt).await;
     answer.map_err(|_| tonic::Status::deadline_exceeded("it did not answer in time"))?
-}
-
-/// Waits for another node's report. On failure, returns the reason: `unknown` if the node lacks the call.
-async fn await_report<R>(answer: impl Future<Output = Result<R, tonic::Status>>, unknown: &str) -> Result<R, String> {
-    answer.await.map_err(|status| match status.code() {
-        Code::Unimplemented => unknown.to_owned(),
-        _ => reason(&status),
-    })
 }
 
 /// Whether the call certainly did not reach the peer. The status code alone does not show that: a connection that

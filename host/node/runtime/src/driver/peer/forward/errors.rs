@@ -30,7 +30,7 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
             let tally = tally(*write, [*acks, *needed, *owners, *hints], *missed);
             WireError::QuorumLost(ForwardedTally { refused: refused.clone(), ..tally })
         }
-        // Older releases can't decode `EarlierAttempt`, so send it as a timeout with the flag `earlier` set.
+        // On the wire, `EarlierAttempt` is a timeout with the flag `earlier` set.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, write: true, ..ForwardedTally::default() })
@@ -66,7 +66,7 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
             wire_error(&error.clone().into())
         }
         OpError::Type { error: TypeError::Quarantined(name) } => WireError::TypeQuarantined(name.clone()),
-        // Earlier releases know no errors of resolvers. They report one of a data type, which has the same remedy.
+        // The wire has no errors of resolvers. That of a data type has the same remedy.
         OpError::NoVerdict { key, is_quarantined: false } => WireError::TypeFailed(key.clone()),
         OpError::NoVerdict { key, is_quarantined: true } => WireError::TypeQuarantined(key.clone()),
         OpError::ValueRefused { reason, retried } => {
