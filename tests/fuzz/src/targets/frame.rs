@@ -40,7 +40,8 @@ pub(super) fn encoded(messages: Vec<Message>) -> Vec<u8> {
         disk_write_us: 3_000,
         nearest_us: 500,
     });
-    let frame = Frame { clock: (1_800_000_000_000 << 16) | 3, messages, timing, ..Frame::default() };
+    let wall_ms = 1_800_000_000_000;
+    let frame = Frame { clock: (wall_ms << 16) | 3, wall_ms, messages, timing, ..Frame::default() };
     frame.encode_to_vec()
 }
 
