@@ -188,7 +188,7 @@ impl Rebuilder {
         info!(partitions, withheld, "the rebuild has begun: this node fetches what it lacks from the other owners");
         if unchecked > 0 {
             warn!(
-                doubtful = unchecked,
+                unchecked,
                 "some recovered records can't be checked against a complete replica, so deleted keys may reappear"
             );
         }
