@@ -207,7 +207,6 @@ impl Node {
         let deadline_ms = Some(left_ms);
         let item_deadline = deadline.min(step.now.mono_us + left_ms * 1_000);
         let tag = self.next_tag();
-        let now_ms = self.view.cluster_time(step.now).unix_ms();
         let kind = OpKind::Batch(BatchOp::new(items.len(), batch.request_id));
         self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind });
         for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
@@ -218,16 +217,12 @@ impl Node {
             // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
             let request_id = batch.request_id.map(|id| item_id(id, u64::from(item)));
             let expires_ms = expires_ms.or(batch.expires_ms);
-            // The item also carries its expiry time as a TTL.
-            let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(now_ms).max(1) };
-            let ttl_ms = expires_ms.map(left).or(batch.ttl_ms);
             let session = batch.session.clone();
             let mut request = Request {
                 operation,
                 deadline_ms,
                 request_id,
                 context,
-                ttl_ms,
                 expires_ms,
                 session,
                 condition,

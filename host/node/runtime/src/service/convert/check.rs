@@ -452,8 +452,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Returns a write's time to live. If the client gave an absolute expiry time, returns the approximate time until
-    /// that expiry.
+    /// Returns a write's TTL, unless it also has an expiry time, or that time has passed.
     fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
         let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
         if ttl_ms.is_some() {
@@ -465,7 +464,7 @@ impl<'a> Checker<'a> {
                 "expires_ms is {expires_ms}, which has passed; this attempt changed nothing"
             )));
         }
-        Ok(Some(expires_ms.saturating_sub(now_ms)))
+        Ok(None)
     }
 
     /// Returns the time allowed for a request: its field `deadline_ms` or the gRPC call's timeout, whichever is
