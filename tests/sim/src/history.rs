@@ -5,7 +5,6 @@ pub mod register;
 pub mod backups;
 
 use crate::excuse::Excuse;
-use crate::plan::START_MS;
 use mks_logic::model::id::{Key, RegionId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -139,7 +138,7 @@ impl History {
     /// Records a write that an owner stores, if it is a [`WriteAhead`].
     pub(crate) fn note_if_ahead(&mut self, key: &Key, version: &Version) {
         let wall_ms = version.lineage.expired_by.ms();
-        if (START_MS..version.written.ms()).contains(&wall_ms) {
+        if (1..version.written.ms()).contains(&wall_ms) {
             self.writes_ahead.insert(WriteAhead { key: key.clone(), wall_ms, written: version.written });
         }
     }

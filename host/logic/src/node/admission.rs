@@ -69,7 +69,7 @@ impl Node {
         if may_lack_writes { Err(Refused::Busy.into()) } else { Ok(policy) }
     }
 
-    /// [Admits](Self::admit) a write of the coordinator `from`, and checks its version. The error is the owner's answer.
+    /// [Admits](Self::admit) a write of the coordinator `from`, and checks its version. An error is the answer.
     pub(crate) fn admit_write(
         &mut self,
         step: &mut Step<'_>,

@@ -176,8 +176,8 @@ impl NodeView {
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (serial.take() % PER_MS)))
     }
 
-    /// Whether this node can check its clock for skew: it has received a peer's clock, or it needs none. A node that has
-    /// served alone serves on while the first other members connect.
+    /// Whether this node can check its clock for skew: it has received a peer's clock, or it needs none. A node that
+    /// has served alone serves on while the first other members connect.
     pub(crate) fn can_check_clock(&self) -> bool {
         self.peers.values().any(|peer| peer.clock_base_ms.is_some()) || self.has_served_alone || self.is_alone()
     }

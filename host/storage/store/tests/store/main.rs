@@ -1,5 +1,5 @@
-//! Tests the guarantees of a store on each native engine. `host/wasm/sandbox/tests/engines` runs most of these modules on
-//! plugin engines, with its own versions of the helper functions in this file.
+//! Tests the guarantees of a store on each native engine. `host/wasm/sandbox/tests/engines` runs most of these
+//! modules on plugin engines, with its own versions of the helper functions in this file.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 mod adapters;

@@ -17,7 +17,7 @@ use crate::history::{Action, Event, TimeUs, WriteAhead};
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::mocks::log::KEYSPACE;
 use crate::mocks::rules::rank;
-use crate::plan::Rule;
+use crate::plan::{Rule, START_MS};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::{Expiries, Expiry};
 use mks_logic::model::id::NodeId;
@@ -98,7 +98,8 @@ pub(crate) fn wrong_read(sim: &SimState, rule: Rule, events: &[Event], expiries:
     let may_be_reordered = |key: usize, expiry: Expiry| {
         let mut writes = sim.history.writes_ahead.iter().filter(|write| write.key == sim.keys[key]);
         let spans_expiry = |write: &WriteAhead| {
-            sim.expiry(write.wall_ms).earliest <= expiry.latest && expiry.latest < sim.expiry(write.written.ms()).latest
+            sim.expiry(write.wall_ms.max(START_MS)).earliest <= expiry.latest
+                && expiry.latest < sim.expiry(write.written.ms().max(START_MS)).latest
         };
         sim.excuses(Excuse::TwoClocksAhead, sim.many_ahead && writes.any(spans_expiry))
     };

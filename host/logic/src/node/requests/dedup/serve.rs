@@ -27,7 +27,7 @@ impl Node {
 
     /// Fences off the attempts of a write that are older than `claim`, and starts to look for the receipt of one.
     ///
-    /// The lookup does not wait for the queue of writes. The claim keeps earlier attempts out of that queue from now on,
+    /// The lookup does not wait for the queue of writes. The claim keeps earlier attempts out of it from now on,
     /// and while one is still in it, the coordinator must ask again.
     pub(super) fn dedup_local(
         &mut self,

@@ -245,7 +245,8 @@ proptest! {
                 Act::Write { owner, saw } => {
                     let superseded = saw.map(|saw| contexts[saw].clone()).unwrap_or_default();
                     let mut write = local_write(at, &at.to_string(), &superseded);
-                    (write.write.version.dot.node, write.write.origin) = (NodeId(1 + owner as u64), WriteOrigin::Repair);
+                    write.write.version.dot.node = NodeId(1 + owner as u64);
+                    write.write.origin = WriteOrigin::Repair;
                     let outcomes = commit_group(&disks[owner], &[write]);
                     let WriteOutcome::DotAllocated(Allocated { counter, .. }) = outcomes[0] else { panic!("{outcomes:?}") };
                     let dot = Dot { node: NodeId(1 + owner as u64), counter, ..version(1, 0, Hlc(1), None).dot };
