@@ -49,9 +49,8 @@ pub enum OpError {
     /// This node has just started, and may not coordinate writes yet. It waits until the epoch log assigns its
     /// incarnation number, and until it can check its clock against another member's.
     #[error(
-        "this node has just started and does not serve requests yet. It is waiting for its store to open, for the \
-         epoch log to admit it, or to compare its clock with another node's. This attempt changed nothing; send the \
-         request to another node"
+        "this node does not serve requests yet: it has just started, or it waits until all members are upgraded. `mks \
+         status` says what it waits for. This attempt changed nothing; send the request to another node"
     )]
     NotAdmitted,
     #[error("there is no keyspace with id {0}; nothing was done")]

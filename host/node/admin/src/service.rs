@@ -107,7 +107,7 @@ impl AdminService {
                 http_address: member.addresses.http.clone(),
                 zone: member.zone.clone(),
                 weight: member.weight,
-                alive: is_me || peer.is_some_and(|peer| peer.alive),
+                alive: self.handle.is_alive(*node).unwrap_or(false),
                 linked: is_me || peer.is_some_and(|peer| peer.linked),
                 clock_offset_ms: peer.map_or(0, |peer| peer.clock_offset_ms),
                 leader: log.leader == Some(*node),

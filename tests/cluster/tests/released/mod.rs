@@ -229,7 +229,7 @@ async fn a_released_single_node_on_bitcask_opens_with_all_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is_replaced() {
     let case = Case::named("cluster-fjall");
-    let archive = archive_of_an_old_cluster();
+    let archive = archive_of_an_old_cluster(case);
     let mut cluster = unpacked(case, &archive);
     let (_, mut answers) = answers::read(&cluster.path(ANSWERS));
     // This answer names node 3 as a holder of the plugin.
@@ -237,12 +237,14 @@ async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is
     [1, 2].into_iter().for_each(|id| cluster.node_mut(id).start());
     for id in [1, 2] {
         let ready = format!("curl -s {}", cluster.node(id).url("/ready"));
-        until_prints(&cluster, &ready, "n3 does not answer. If a member is lost for good").await;
+        until_prints(&cluster, &ready, "n3 does not answer. If it is lost for good").await;
     }
     fails(&cluster, "mks keyspace create later", "NOT_UPGRADED");
+    let down = "echo down: $(mks node list | grep DOWN | awk '{ print $2 }') only";
+    until_prints(&cluster, down, "down: 3 only").await;
 
     cluster.add(4, &NodeSetup::joiner(&[1])).start();
-    until_prints(&cluster, "mks node replace 3 --by 4 --force && echo replaced", "replaced").await;
+    until_prints(&cluster, "mks node replace 3 --by 4 && echo replaced", "replaced").await;
     until_prints(&cluster, "mks moves --wait && echo moved", "moved").await;
     for id in [1, 2, 4] {
         let ready = format!("curl -sf {} && echo serves", cluster.node(id).url("/ready"));
@@ -253,18 +255,20 @@ async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_survivor_of_a_cluster_of_an_old_release_serves_after_a_recovery() {
-    let mut cluster = unpacked(&Case { nodes: 1, ..*Case::named("cluster-fjall") }, &archive_of_an_old_cluster());
+    let case = Case { nodes: 1, ..*Case::named("cluster-fjall") };
+    let archive = archive_of_an_old_cluster(&case);
+    let mut cluster = unpacked(&case, &archive);
     cluster.node_mut(1).start();
+    until_prints(&cluster, "mks status", "If a majority is lost for good, run `mks recover`").await;
     until_prints(&cluster, "mks recover --plan", "Survivors").await;
     crate::security::installs(&cluster, "mks recover --yes");
     until_prints(&cluster, "mks put after recovery && mks get after", "recovery").await;
     let (_, answers) = answers::read(&cluster.path(ANSWERS));
     let gets = answers.into_iter().filter(|answer| answer.command[0] == "get");
-    assert_answers(cluster.node(1), &Vec::from_iter(gets), &archive_of_an_old_cluster());
+    assert_answers(cluster.node(1), &Vec::from_iter(gets), &archive);
 }
 
-/// The files of three nodes of 0.3.0, whose level is below the one from which nodes serve.
-fn archive_of_an_old_cluster() -> std::path::PathBuf {
-    let mut all = archives(Case::named("cluster-fjall")).into_iter();
-    all.find(|path| path.to_string_lossy().contains("b3251cc")).unwrap()
+/// The files of a cluster of 0.3.0, whose level is below the one from which nodes serve.
+fn archive_of_an_old_cluster(case: &Case) -> std::path::PathBuf {
+    archives(case).into_iter().find(|path| path.to_string_lossy().contains("b3251cc")).unwrap()
 }

@@ -8,6 +8,7 @@ use super::archive::{archives, pack, start_unpacked, unpacked};
 use super::make::{SMALL, agreed, commands, hints, perform, start};
 use super::{ANSWERS, CASES, Case, PLAIN_FJALL, assert_answers, assert_delivered};
 use crate::regions::layout::done;
+use crate::security::until_prints;
 use mks_tests_cluster::{Cluster, NodeSetup, mks_json};
 use serde_json::json;
 use std::path::Path;
@@ -106,4 +107,14 @@ async fn regions_of_a_release_catch_up_and_serve_alone() {
         cluster.node_mut(EU).kill();
         assert_eq!(done(&cluster, US, "counter get page --keyspace hits --deadline 30s"), "13");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_an_old_release_serves_once_its_lost_region_is_removed() {
+    let mut cluster = unpacked(&CASE, &super::archive_of_an_old_cluster(&CASE));
+    CASE.ids().filter(|id| *id != US).for_each(|id| cluster.node_mut(id).start());
+    let at_eu = |commands: &str| format!("MKS_ADDR={}\n{commands}", cluster.node(EU).client_address());
+    until_prints(&cluster, &at_eu("mks status"), "mks region remove us --force").await;
+    until_prints(&cluster, &at_eu("mks region remove us --force --yes && echo removed"), "removed").await;
+    until_prints(&cluster, &at_eu("mks put after removal && mks get after"), "removal").await;
 }

@@ -183,12 +183,9 @@ impl AdminService {
         })
     }
 
-    /// Whether gossip on this node reports a member as alive. A member for which gossip has no entry yet counts as
-    /// alive.
+    /// Whether a member answers this node. One of which this node can't tell yet counts as alive.
     fn seems_alive(&self, state: &State, node: NodeId) -> bool {
-        let view = self.handle.view.load();
-        let peer = view.peers.iter().find(|peer| peer.node == node);
-        state.members.contains_key(&node) && peer.is_none_or(|peer| peer.alive)
+        state.members.contains_key(&node) && self.handle.is_alive(node).unwrap_or(true)
     }
 
     /// Returns a note for the operator about each node that is asked to leave while it is down.

@@ -13,7 +13,7 @@ use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use mks_epoch_log::{EpochLog, ProposeError};
+use mks_epoch_log::{Behind, EpochLog, ProposeError};
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::{TokenSigner, Tokens};
 use mks_logic::cluster::{Applied, Entry, State};
@@ -162,13 +162,28 @@ impl Handle {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
+    /// Whether a member answers this node, or `None` if this node can't tell yet.
+    ///
+    /// Gossip decides that. But it does not run while the cluster waits for its upgrade, so then the answers to the
+    /// epoch log's question for each member's release decide.
+    #[must_use]
+    pub fn is_alive(&self, node: NodeId) -> Option<bool> {
+        if node == self.node {
+            Some(true)
+        } else if self.epoch_log.watch().borrow().awaits_upgrade() {
+            Some(!self.epoch_log.status().behind.contains(&(node, Behind::Silent)))
+        } else {
+            self.view.load().peers.iter().find(|peer| peer.node == node).map(|peer| peer.alive)
+        }
+    }
+
     /// Rejects a change while the cluster waits for its upgrade. Only its members can change then.
     pub fn check_upgraded(&self) -> Result<(), Fault> {
         if !self.epoch_log.watch().borrow().awaits_upgrade() {
             return Ok(());
         }
-        let message =
-            "nothing was changed, because all members must first run 0.4.0 or later. `mks status` names the others";
+        let message = "nothing was changed, because all members must first run 0.4.0 or later. `mks status` names the \
+                       others, and says how to give up one that has lost its machine or its disk";
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 

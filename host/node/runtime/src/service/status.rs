@@ -51,7 +51,10 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(speed::warnings(handle));
     warnings.extend(ports::warnings(handle));
     warnings.extend(handle.security.warnings());
-    warnings.extend(plugins::warnings(handle, &state));
+    // A node loads its plugins only once the upgrade is complete.
+    if !state.awaits_upgrade() {
+        warnings.extend(plugins::warnings(handle, &state));
+    }
     warnings.extend(disk::warnings(handle));
     warnings.extend(disk::rebuilds::warning(handle));
     warnings.extend(losses::warnings(&state));

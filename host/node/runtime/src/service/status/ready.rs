@@ -1,13 +1,12 @@
 //! The readiness check.
 
 use super::disk::rebuilds;
-use super::nodes::SHOW_CLOCK;
+use super::nodes::{SHOW_CLOCK, advice_if_lost};
 use super::{regions, speed};
 use crate::service::handle::Handle;
 use mks_epoch_log::Behind;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
-use mks_logic::cluster::MemberState;
-use mks_logic::model::id::NodeId;
+use mks_logic::cluster::{MemberState, State};
 use std::sync::atomic::Ordering;
 
 /// Why load balancers should send this node no requests. `None`: it is ready.
@@ -16,17 +15,17 @@ pub fn not_ready(handle: &Handle) -> Option<Warning> {
     not_serving(handle).or_else(|| speed::not_ready(handle)).or_else(|| rebuilds::not_ready(handle))
 }
 
-fn awaits_upgrade(handle: &Handle) -> Warning {
+fn awaits_upgrade(handle: &Handle, state: &State) -> Warning {
     let behind = handle.epoch_log.status().behind;
     let mut text =
         "this node has the data of 0.3.0 or earlier, and serves only once all members run 0.4.0 or later".to_owned();
     if !behind.is_empty() {
         text += &format!(": {}", Behind::describe(&behind));
     }
-    if let Some((NodeId(lost), _)) = behind.iter().find(|(_, reason)| *reason == Behind::Silent) {
-        text += &format!(
-            ". If a member is lost for good, start a new node, and run `mks node replace {lost} --by NEW --force`"
-        );
+    if regions::lacks_majority(handle, &regions::reachable_members(handle, state)) {
+        text += ". If a majority is lost for good, run `mks recover`";
+    } else if let Some((lost, _)) = behind.iter().find(|(_, reason)| *reason == Behind::Silent) {
+        text += &format!(". If {}", advice_if_lost(state, *lost, &|node| handle.is_alive(node) == Some(false)));
     }
     Code::AwaitsUpgrade.warn(text, "mks node list")
 }
@@ -66,7 +65,7 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
         return Some(Code::Forming.warn(text, "mks node list"));
     }
     if state.awaits_upgrade() {
-        return Some(awaits_upgrade(handle));
+        return Some(awaits_upgrade(handle, &state));
     }
     if !lifecycle.is_running() {
         if lifecycle.has_digests.load(Ordering::Relaxed) {

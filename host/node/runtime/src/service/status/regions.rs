@@ -23,8 +23,12 @@ pub fn has_copies_in(state: &State, id: KeyspaceId, region: RegionId) -> bool {
     owners.any(|owner| state.regions.of(owner) == region)
 }
 
-/// This node, and the members that it is connected to.
+/// This node, and the members that it is connected to. While the cluster waits for its upgrade, those that answer.
 pub fn reachable_members(handle: &Handle, state: &State) -> BTreeSet<NodeId> {
+    if state.awaits_upgrade() {
+        let answers = |node: &NodeId| state.has_living(*node) && handle.is_alive(*node) == Some(true);
+        return state.members.keys().copied().filter(answers).collect();
+    }
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.is_reachable() && state.has_living(peer.node));
     peers.map(|peer| peer.node).chain([handle.node]).collect()
