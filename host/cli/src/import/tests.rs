@@ -93,6 +93,12 @@ fn a_bad_line_is_reported_and_later_lines_are_read() {
 }
 
 #[test]
+fn the_mark_of_a_second_file_does_not_become_a_part_of_a_key() {
+    let rows = read("\u{feff}a,1\n\u{feff}b,2\nc,3\n");
+    assert!(matches!(&rows[..], [Ok(_), Err(error), Ok(_)] if error.contains("byte order mark")), "{rows:?}");
+}
+
+#[test]
 fn tables_come_with_any_separator_with_or_without_a_title() {
     let expected = good(&["a/=1,5", "b \"q\"/=two\nlines"]);
     for (separator, title) in [(';', "key;value\r\n"), ('\t', "Key\tValue\n"), ('|', ""), (',', "\u{feff}KEY,VALUE\n")]

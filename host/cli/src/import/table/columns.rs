@@ -27,7 +27,7 @@ pub(super) struct Columns {
     value: Option<usize>,
     sort: Option<usize>,
     expires: Option<usize>,
-    encoding: Option<usize>,
+    pub(super) encoding: Option<usize>,
     /// Set if the values are states of a data type, as `mks export` writes them.
     data_type: Option<usize>,
     /// Set if `mks export` has written only some fields of the values.

@@ -143,6 +143,10 @@ impl Rows {
     fn content(&self, row: &Row) -> Result<EntryContent, String> {
         let cells = self.cells(row)?;
         self.check_quotes(row)?;
+        // In an export, the mark is a part of the key.
+        if self.columns.encoding.is_none() && row.text.starts_with("\u{feff}".as_bytes()) {
+            return Err("begins with a byte order mark, as if two files were joined; import each by itself".into());
+        }
         let items = vec![self.columns.item(&cells)?];
         let warnings = Vec::from_iter(self.columns.partial.map(|_| PARTIAL_VALUES));
         Ok(EntryContent { items, data_type: self.columns.data_type(&cells), warnings, ..EntryContent::default() })
