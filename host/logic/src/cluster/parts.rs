@@ -104,18 +104,18 @@ pub struct Member {
 pub(super) const LAST_WRITE_WINS: &str = "lww";
 
 /// How a keyspace orders the writes of one key, and whether its resolver sees deletes. Together with the plugin, that
-/// gives the keyspace's [kind](super::KeyspaceKind).
+/// gives the keyspace's [kind](crate::model::kind::KeyspaceKind).
 ///
 /// The variants are part of the stored format. The first two encode like the `false` and `true` of earlier releases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum KeyspaceMode {
     /// Writes have timestamps, and a resolver decides between them.
     Plain,
-    /// Writes have causal contexts, and concurrent writes become siblings ([`Policy::causal`]).
+    /// Writes have causal contexts, and concurrent writes become siblings ([`crate::model::record`]).
     Causal,
     /// The owners agree on each write by Paxos, so there are no conflicts. Writes may have conditions.
     Linearizable,
-    /// Like `Plain`, but the store handles deletes and expiry ([`Policy::erases`]).
+    /// Like `Plain`, but the store handles deletes and expiry ([`crate::model::erasure`]).
     PlainErasing,
     /// Like `Causal`, but the resolver sees no deletes.
     CausalErasing,
