@@ -54,7 +54,7 @@ fn a_damaged_or_foreign_checkpoint_costs_no_data_and_is_replaced() {
     for bytes in wrong {
         let mut restarted = node.restarted(|disk| disk.damage("checkpoint", |file| *file = bytes)).unwrap();
         assert_eq!(restarted.contents(), expected);
-        assert!(restarted.disk.state().warnings[0].contains("the intact log is read"));
+        assert!(restarted.disk.state().warnings[0].contains("the whole log is read"));
         assert!(restarted.disk.length("checkpoint").is_err());
         restarted.settle(false);
         assert!(restarted.disk.length("checkpoint").is_ok());

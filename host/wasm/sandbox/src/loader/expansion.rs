@@ -547,6 +547,6 @@ mod tests {
     fn components_can_be_instantiated_only_where_they_are_defined() {
         let text = "(component $all (component $c) (component $d (alias outer $all $c (component $e)))
             (instance (instantiate $d)))";
-        assert_refused(text, "passes a component on");
+        assert_refused(text, "passes a component between");
     }
 }
