@@ -310,6 +310,10 @@ impl Kv for Service {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
+    async fn put_state_if_absent(&self, _: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
     async fn delete_range(&self, _: Request<DeleteRangeRequest>) -> Result<Response<DeleteRangeResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }

@@ -276,11 +276,27 @@ impl Client {
     /// When the state is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
     pub async fn put_state(&self, request: PutStateRequest) -> Result<WriteResponse, Error> {
-        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
-        self.follow_region(is_named, request, |request| self.put_state_in_region(request)).await
+        self.write_state(request, false).await
     }
 
-    async fn put_state_in_region(&self, mut request: PutStateRequest) -> Result<WriteResponse, Error> {
+    /// Stores a state like [`Self::put_state`], but only if the key is absent. So it undoes no operation.
+    ///
+    /// # Errors
+    /// As for [`Self::put_state`], and when the key has a value: [`Error::is_condition_failed`] is then true.
+    pub async fn put_state_if_absent(&self, request: PutStateRequest) -> Result<WriteResponse, Error> {
+        self.write_state(request, true).await
+    }
+
+    async fn write_state(&self, request: PutStateRequest, if_absent: bool) -> Result<WriteResponse, Error> {
+        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
+        self.follow_region(is_named, request, |request| self.write_state_in_region(request, if_absent)).await
+    }
+
+    async fn write_state_in_region(
+        &self,
+        mut request: PutStateRequest,
+        if_absent: bool,
+    ) -> Result<WriteResponse, Error> {
         let options = request.options.get_or_insert_default();
         self.name_write_region(options);
         if options.request_id.is_empty() {
@@ -294,7 +310,8 @@ impl Client {
             self.sent_ids.record(Some(&id), address);
             let mut request = request.clone();
             request.options.get_or_insert_default().retried |= was_sent.swap(true, Ordering::Relaxed);
-            async move { kv_client(channel).put_state(request).await }
+            let mut kv = kv_client(channel);
+            async move { if if_absent { kv.put_state_if_absent(request).await } else { kv.put_state(request).await } }
         };
         let routes = self.routes();
         let links = self.choose(routes.as_deref(), Needs { caller_id: Some(&id), ..Needs::default() }).await;

@@ -227,17 +227,8 @@ async fn write_states(
 ) -> Result<PutResults, Error> {
     let (client, options) = (&client, &options);
     let write = |put: Put| async move {
-        let stored = if overwrites { None } else { stored_state(client, &put.item, options).await? };
-        match stored {
-            None => write_state(client, put, options).await,
-            // An interrupted import can run again.
-            stored if stored == put.item.value => Ok((put, None)),
-            Some(_) => {
-                let message = "the key already has another value, which stays. --overwrite replaces it, and so undoes \
-                               the operations that the file lacks";
-                Ok((put, Some(PutFailure { message: message.to_owned(), is_invalid: false })))
-            }
-        }
+        let failure = write_state(client, &put.item, options, overwrites).await?;
+        Ok((put, failure))
     };
     iter(puts).map(write).buffer_unordered(STATE_REQUESTS).try_collect().await
 }
@@ -259,24 +250,36 @@ async fn stored_state(client: &Client, item: &BatchItem, options: &WriteOptions)
     Ok(found.and_then(|found| Some(found.record?.version?.value)))
 }
 
-/// Writes one state, and retries it with the same request id. Returns the put with its error, if the state is refused.
-async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Result<(Put, Option<PutFailure>), Error> {
-    let BatchItem { key, value, expires_ms, .. } = put.item.clone();
+/// Writes one state, and retries it with the same request id. Returns its error, if the state is refused.
+async fn write_state(
+    client: &Client,
+    item: &BatchItem,
+    options: &WriteOptions,
+    overwrites: bool,
+) -> Result<Option<PutFailure>, Error> {
+    let BatchItem { key, value, expires_ms, .. } = item.clone();
     let ttl_ms = if expires_ms.is_none() { options.ttl_ms } else { None };
-    let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
-    let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options };
-    let is_refusal = |error: &Error| match error.reason() {
-        "OPERATION_REFUSED" | "VALUE_REFUSED" | "TOO_LARGE" => true,
-        "INVALID" => expires_within(&put.item, CLOCK_OFFSET),
-        _ => false,
-    };
+    let own_options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
+    let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options: own_options };
     let attempt = async || {
-        let Err(error) = client.put_state(request.clone()).await else { return Ok(None) };
-        request.options.get_or_insert_default().retried |= error.may_have_happened();
-        if is_refusal(&error) { Ok(Some(PutFailure::from(error))) } else { Err(error) }
+        let sent = request.clone();
+        let written = if overwrites { client.put_state(sent).await } else { client.put_state_if_absent(sent).await };
+        request.options.get_or_insert_default().retried |= written.as_ref().is_err_and(Error::may_have_happened);
+        written
     };
-    let refusal = retry(attempt, write_pauses()).await?;
-    Ok((put, refusal))
+    let Err(error) = retry(attempt, write_pauses()).await else { return Ok(None) };
+    match error.reason() {
+        // An interrupted import can run again.
+        "CONDITION_FAILED" if stored_state(client, item, options).await? == item.value => Ok(None),
+        "CONDITION_FAILED" => {
+            let message = "the key already has another value, which stays. --overwrite replaces it, and so undoes the \
+                           operations that the file lacks";
+            Ok(Some(PutFailure { message: message.to_owned(), is_invalid: false }))
+        }
+        "OPERATION_REFUSED" | "VALUE_REFUSED" | "TOO_LARGE" => Ok(Some(PutFailure::from(error))),
+        "INVALID" if expires_within(item, CLOCK_OFFSET) => Ok(Some(PutFailure::from(error))),
+        _ => Err(error),
+    }
 }
 
 /// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.

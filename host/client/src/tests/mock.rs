@@ -144,6 +144,7 @@ impl_kv! {
         apply_keeping_ttl(v1::ApplyKeepingTtlRequest) -> v1::ApplyResponse,
         apply_and_view(v1::ApplyAndViewRequest) -> v1::ApplyResponse,
         put_state(v1::PutStateRequest) -> v1::WriteResponse,
+        put_state_if_absent(v1::PutStateRequest) -> v1::WriteResponse,
         delete(v1::DeleteRequest) -> v1::WriteResponse,
         delete_if(v1::DeleteIfRequest) -> v1::WriteResponse,
         delete_range(v1::DeleteRangeRequest) -> v1::DeleteRangeResponse,

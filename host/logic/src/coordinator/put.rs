@@ -32,6 +32,7 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Policy, TypeError};
 use crate::protocol::answer::Reply;
+use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::protocol::operation::Operation;
@@ -404,6 +405,9 @@ impl WriteOp {
                 return WriteStep::Done(Err(self.no_dot_error(Refused::Busy)));
             }
             WriteOutcome::NotApplied(error) => return WriteStep::Done(Err(error.clone().into())),
+            WriteOutcome::HasValue(current) => {
+                return WriteStep::Done(Err(OpError::ConditionFailed { current: Some(current.clone()) }));
+            }
             WriteOutcome::Refused(refused) if self.lacks_dot() => {
                 self.refusals.insert(*refused);
                 return WriteStep::Done(Err(self.no_dot_error(*refused)));

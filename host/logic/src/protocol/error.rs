@@ -297,9 +297,11 @@ fn timeout_advice(write: bool, missed: MissedQuorum) -> String {
 }
 
 fn current_clause(current: Option<&Version>) -> String {
-    let revision = current.and_then(Version::revision);
-    revision
-        .map_or_else(|| "the key is absent".into(), |revision| alloc::format!("the key has revision {}", revision.0))
+    match current.map(Version::revision) {
+        None => "the key is absent".into(),
+        Some(None) => "the key has a value".into(),
+        Some(Some(revision)) => alloc::format!("the key has revision {}", revision.0),
+    }
 }
 
 fn forming(joined: u32, expected: u32) -> String {

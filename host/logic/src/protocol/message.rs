@@ -217,6 +217,9 @@ pub enum WriteOutcome {
     /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the
     /// coordinator, so this result never crosses the network.
     NotApplied(TypeError),
+    /// Nothing was written, because the write was only for an absent key. Holds a version of the key, without its
+    /// value. This result never crosses the network.
+    HasValue(Box<Version>),
     /// The record has a later timestamp than this client write. The coordinator must retry with a greater timestamp.
     StaleTimestamp {
         /// The latest timestamp in the record.

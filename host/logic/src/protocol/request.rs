@@ -75,7 +75,7 @@ pub struct Request {
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
     /// For a write in a linearizable keyspace: apply it only if this holds. Items of a batch have their own
-    /// conditions. A restore may also put the state of a data type only if its key is absent.
+    /// conditions. In any keyspace, the state of a data type may have the condition that its key is absent.
     pub condition: Option<Condition>,
     pub origin: Origin,
     /// For a put or a delete of a restore or an undo: it gets the timestamp directly after this one, and loses ties.

@@ -221,6 +221,11 @@ impl Kv for KvService {
         Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
+    async fn put_state_if_absent(&self, request: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.put_state_if_absent(message)).await?;
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
+    }
+
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.range(message)).await?;
         Ok(Response::new(convert::ranged(&self.handle, reply, &signer)?))

@@ -110,7 +110,8 @@ impl WriteOp {
                 self.tally.set_spare(self.fallbacks.iter().filter(|s| s.answer.is_none()).count());
             }
             WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
-            WriteOutcome::DedupAnswer(_) | WriteOutcome::DedupUnknown { .. } | WriteOutcome::NotApplied(_) => {}
+            WriteOutcome::DedupAnswer(_) | WriteOutcome::DedupUnknown { .. } => {}
+            WriteOutcome::NotApplied(_) | WriteOutcome::HasValue(_) => {}
             WriteOutcome::StoredAfter(_) | WriteOutcome::Overruled => {}
         }
         self.next_step()

@@ -37,7 +37,7 @@ impl Node {
             ));
         }
         self.check_restore(request)?;
-        let fills_state = request.origin.restores() && matches!(request.operation, Operation::PutState { .. });
+        let fills_state = matches!(request.operation, Operation::PutState { .. });
         let condition = request.condition.filter(|condition| !fills_state || *condition != Condition::Absent);
         if let Some(key) = request.operation.key() {
             self.check_ordering(request, key, condition)?;

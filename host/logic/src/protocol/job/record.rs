@@ -113,8 +113,8 @@ pub enum ApplyAction {
     Delete,
     /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
     Replace(Bytes),
-    /// Give an absent key this state. It is joined with concurrent states. If the key has a value, that value is only
-    /// replicated again.
+    /// Give an absent key this state. It is joined with concurrent states. If the key has a value, a client's write
+    /// fails, and that of a restore only replicates the value again.
     Fill(Bytes),
     /// A retry of the CRDT operation with this dot, which was applied but may have missed its quorum. Only replicates
     /// the current state again.

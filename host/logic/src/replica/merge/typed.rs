@@ -157,6 +157,12 @@ impl WorkingCopy {
             Ok(action) => action,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
+        if matches!(action, ApplyAction::Fill(_))
+            && !job.write.restores
+            && let Some(state) = lineage::alive(&inputs, apply.wall_ms).next()
+        {
+            return WriteOutcome::HasValue(Box::new(Version { value: None, ..state.clone() }));
+        }
         let state_bytes = base.states.bytes();
         let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
         let NewContent { state, lineage, expires_ms, reply } = match content {

@@ -93,6 +93,7 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Kv/ApplyKeepingTtl", Keyspace),
     method("/mks.v1.Kv/View", Keyspace),
     method("/mks.v1.Kv/PutState", Keyspace),
+    method("/mks.v1.Kv/PutStateIfAbsent", Keyspace),
     method("/mks.v1.Kv/Range", Keyspace),
     method("/mks.v1.Kv/DeleteRange", Keyspace),
     method("/mks.v1.Kv/Scan", Keyspace),

@@ -26,7 +26,7 @@ const TABLE: &[(&str, &str)] = &[
     ("--W-A", "POST /batch, POST /apply/k, PUT /state/k, POST /touch/k"),
     ("-RWOA", "Access/Account, Access/ChangePassword, Access/CreateToken, Access/RevokeToken, GET /v1/account"),
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
-    ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
+    ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState, Kv/PutStateIfAbsent"),
     ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/ApplyIf, Kv/Touch, Kv/PutKeepingTtl, Kv/ApplyKeepingTtl"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, PATCH /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),

@@ -198,12 +198,12 @@ impl Hints {
                 cx.stats.hints_dropped[HintDropped::Refused as usize] += 1;
                 self.compare_for_former_owner(cx.view, &kept.id);
             }
-            // These refusals are permanent, so drop the hint. A peer never answers `NotApplied`; that variant is listed
-            // only to make the match exhaustive.
+            // These refusals are permanent, so drop the hint. A peer never gives the last two answers.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }
-            | WriteOutcome::NotApplied(_) => {
+            | WriteOutcome::NotApplied(_)
+            | WriteOutcome::HasValue(_) => {
                 queue.finished.push(kept);
                 self.note_dropped(cx, &kept.id, HintDropped::Refused);
             }

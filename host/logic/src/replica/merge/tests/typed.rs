@@ -188,6 +188,17 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
 }
 
 #[test]
+fn a_state_for_an_absent_key_replaces_no_operation_that_its_quorum_read_has_missed() {
+    let disk = Disk::default();
+    let nothing = Record::default();
+    let fill =
+        |at| WriteJob { apply: Some(Apply::new(ApplyAction::Fill("9/9/1 z".into()))), ..operate(at, "", &nothing) };
+    let outcomes = commit_group(&disk, &[operate(10, "a", &nothing), fill(11)]);
+    assert!(matches!(&outcomes[1], WriteOutcome::HasValue(current) if current.written == Hlc(10)), "{outcomes:?}");
+    assert_eq!(lines(&disk), ["1/10 a"]);
+}
+
+#[test]
 fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));

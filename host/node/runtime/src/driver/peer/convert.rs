@@ -215,7 +215,9 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
         WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
         WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
         WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
-        WriteOutcome::NotApplied(_) => written::Outcome::Refused(refused_to_wire(Refused::Store)),
+        WriteOutcome::NotApplied(_) | WriteOutcome::HasValue(_) => {
+            written::Outcome::Refused(refused_to_wire(Refused::Store))
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 use super::Checker;
 use crate::service::disclosure::Disclosure;
 use mks_format::fault::Fault;
-use mks_logic::cluster::Keyspace;
 use mks_logic::cluster::access::Right;
+use mks_logic::cluster::{FILL_LEVEL, Keyspace};
 use mks_logic::model::id::Key;
 use mks_logic::model::kind::Feature;
 use mks_logic::model::time::Hlc;
@@ -37,6 +37,16 @@ impl Checker<'_> {
     /// Fails if the request is invalid or not permitted.
     pub fn apply_if(self, request: v1::ApplyIfRequest) -> Result<Request, Fault> {
         self.apply_when(request.apply, Some(request.condition.unwrap_or_default()), request.question)
+    }
+
+    /// Validates and authorizes a state of a data type that must replace no value.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn put_state_if_absent(self, mut request: v1::PutStateRequest) -> Result<Request, Fault> {
+        let options = request.options.get_or_insert_default();
+        options.required_level = options.required_level.max(FILL_LEVEL);
+        Ok(Request { condition: Some(Condition::Absent), ..self.put_state(request)? })
     }
 
     /// Validates and authorizes a batch whose items may have conditions.
