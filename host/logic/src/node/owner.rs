@@ -15,10 +15,8 @@ use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::port::Durability;
 use crate::protocol::event::Effect;
-use crate::protocol::job::WriteJob;
-use crate::protocol::job::{Job, ListJob, ReadJob};
-use crate::protocol::message::Declined;
-use crate::protocol::message::{Message, PaxosAsk, Refused, Tag, Vote, Want};
+use crate::protocol::job::{Job, ListJob, ReadJob, WriteJob};
+use crate::protocol::message::{Declined, Message, PaxosAsk, Refused, Tag, Vote, Want};
 use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::VecDeque;
 

@@ -1,7 +1,6 @@
 //! The kind of a keyspace in `keyspace show`, and the option that chooses who handles its deletes.
 
-use crate::ui::output::Output;
-use crate::ui::output::table;
+use crate::ui::output::{Output, table};
 use clap::ValueEnum;
 use mks_logic::model::kind::{Feature, KeyspaceKind, Support};
 use mks_proto::v1::{Deletes, KeyspaceDefinition, KeyspaceResponse};

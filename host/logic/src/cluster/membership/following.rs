@@ -146,8 +146,8 @@ impl State {
         })
     }
 
-    /// The keyspaces that get another N on the way to the state `then`, each with its N here and there. A requested
-    /// fall counts as done here, and a requested rise only once it has begun.
+    /// The keyspaces that get another N on the way to the state `then`, each with its N before and after. For the N
+    /// before, a fall counts as soon as it is requested, but a rise only once it has begun.
     pub fn changes_of_n<'a>(&'a self, then: &'a Self) -> impl Iterator<Item = (KeyspaceId, u8, u8)> + 'a {
         let here = |id: KeyspaceId| Some(self.copies_wanted(id)?.n.min(self.copies(id)?.1.n));
         let both = move |id: &KeyspaceId| Some((*id, here(*id)?, then.copies_wanted(*id)?.n));

@@ -3,12 +3,10 @@
 use super::*;
 use crate::cluster::Owners;
 use crate::model::context::Context;
-use crate::model::id::Key;
-use crate::model::id::{Dot, KeyspaceId};
+use crate::model::id::{Dot, Key, KeyspaceId};
 use crate::model::kind::KeyspaceKind;
 use crate::model::version::Lineage;
-use crate::port::Durability;
-use crate::port::{ResolverHash, Role};
+use crate::port::{Durability, ResolverHash, Role};
 use crate::protocol::answer::Answer;
 
 fn op(needed: u8) -> WriteOp {

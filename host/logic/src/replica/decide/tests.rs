@@ -1,8 +1,7 @@
 use super::*;
 use crate::model::id::Epoch;
 use crate::model::record::Record;
-use crate::model::trail::ANSWER_BYTES_MAX;
-use crate::model::trail::TRAIL_MAX;
+use crate::model::trail::{ANSWER_BYTES_MAX, TRAIL_MAX};
 use crate::protocol::message::Purged;
 use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
 use alloc::vec::Vec;

@@ -4,8 +4,7 @@
 //! it needs a bound on what it has acknowledged: from the leader, or else from its own file with the vote.
 
 use crate::codec::{decode, encode};
-use crate::identity::Identity;
-use crate::identity::member_file;
+use crate::identity::{Identity, member_file};
 use crate::options::{Options, StartError};
 use crate::storage::{Acknowledged, AppliedState, LogCopy, LogId, Vote};
 use crate::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};

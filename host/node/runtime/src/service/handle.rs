@@ -162,6 +162,11 @@ impl Handle {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
+    /// Whether the cluster has the data of an earlier release, and serves only once all members are upgraded.
+    pub(crate) fn awaits_upgrade(&self) -> bool {
+        self.epoch_log.watch().borrow().awaits_upgrade()
+    }
+
     /// Whether a member answers this node, or `None` if this node can't tell yet.
     ///
     /// Gossip decides that. But it does not run while the cluster waits for its upgrade, so then the answers to the
@@ -170,7 +175,7 @@ impl Handle {
     pub fn is_alive(&self, node: NodeId) -> Option<bool> {
         if node == self.node {
             Some(true)
-        } else if self.epoch_log.watch().borrow().awaits_upgrade() {
+        } else if self.awaits_upgrade() {
             Some(!self.epoch_log.status().behind.contains(&(node, Behind::Silent)))
         } else {
             self.view.load().peers.iter().find(|peer| peer.node == node).map(|peer| peer.alive)
@@ -179,7 +184,7 @@ impl Handle {
 
     /// Rejects a change while the cluster waits for its upgrade. Only its members can change then.
     pub fn check_upgraded(&self) -> Result<(), Fault> {
-        if !self.epoch_log.watch().borrow().awaits_upgrade() {
+        if !self.awaits_upgrade() {
             return Ok(());
         }
         let message = "nothing was changed, because all members must first run 0.4.0 or later. `mks status` names the \

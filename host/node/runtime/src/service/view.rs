@@ -2,8 +2,7 @@
 
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::node::{DiskFault, GcProgress, PeerDelay, ScrubStats, SyncStats};
-use mks_logic::protocol::job::HintCount;
-use mks_logic::protocol::job::WideKey;
+use mks_logic::protocol::job::{HintCount, WideKey};
 use mks_logic::replica::moves::Moving;
 use std::time::Duration;
 use tokio::time::Instant;

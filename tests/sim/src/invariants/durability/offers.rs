@@ -7,8 +7,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::protocol::event::Effect;
 use mks_logic::protocol::job::Job;
 use mks_logic::protocol::message::{Message, PaxosAsk};
-use mks_logic::protocol::write::Write;
-use mks_logic::protocol::write::WriteOrigin;
+use mks_logic::protocol::write::{Write, WriteOrigin};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

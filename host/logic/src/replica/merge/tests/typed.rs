@@ -9,8 +9,7 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{StoreError, TypeError};
-use crate::protocol::job::{Apply, ApplyAction};
-use crate::protocol::job::{Job, JobId, Outcome, ReceiptJob};
+use crate::protocol::job::{Apply, ApplyAction, Job, JobId, Outcome, ReceiptJob};
 use crate::testing::{Disk, FakeResolver, TALLIES, formed, job, key, version};
 use bytes::Bytes;
 
@@ -162,28 +161,24 @@ fn dedup(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
     }
 }
 
-fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
-    job.with_receipt(ReceiptId(id))
-}
-
 #[test]
 fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     let (here, there) = (Disk::default(), Disk::default());
     let nothing = Record::default();
     assert_eq!(dedup(&here, 7), None);
-    let first = with_receipt(operate(10, "a", &nothing), 7);
-    let outcomes = commit_group(&here, &[first.clone(), with_receipt(operate(11, "a", &nothing), 7)]);
+    let first = operate(10, "a", &nothing).with_receipt(ReceiptId(7));
+    let outcomes = commit_group(&here, &[first.clone(), operate(11, "a", &nothing).with_receipt(ReceiptId(7))]);
     assert!(outcomes.iter().all(WriteOutcome::is_stored), "{outcomes:?}");
     assert_eq!(lines(&here), ["1/10 a"], "also within one commit");
     here.restart();
-    commit_group(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
+    commit_group(&here, &[operate(12, "b", &nothing), operate(13, "a", &nothing).with_receipt(ReceiptId(7))]);
     assert_eq!(lines(&here), ["1/10 a\n1/12 b"]);
     // Replicate the first attempt of the CRDT operation to a second replica. That replica must then recognize a retry.
     let copy = replicated(&first, &outcomes[0]);
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     let (dot, record) = dedup(&there, 7).expect("the receipt was replicated with the version");
     assert!(record.context().covers(dot));
-    commit_group(&there, &[with_receipt(operate(20, "a", &nothing), 7)]);
+    commit_group(&there, &[operate(20, "a", &nothing).with_receipt(ReceiptId(7))]);
     assert_eq!(lines(&there), ["1/10 a"]);
 }
 
@@ -202,8 +197,8 @@ fn a_state_for_an_absent_key_replaces_no_operation_that_its_quorum_read_has_miss
 fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));
-    let first = with_receipt(operate(10, "a", &Record::default()), 7);
-    let outcomes = commit_group(&disk, &[first, with_receipt(operate(11, "a", &Record::default()), 7)]);
+    let first = operate(10, "a", &Record::default()).with_receipt(ReceiptId(7));
+    let outcomes = commit_group(&disk, &[first, operate(11, "a", &Record::default()).with_receipt(ReceiptId(7))]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Store), WriteOutcome::Refused(Refused::Store)]);
     disk.fail(None);
     assert_eq!(dedup(&disk, 7), None);

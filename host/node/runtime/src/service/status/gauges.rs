@@ -53,8 +53,7 @@ pub async fn gauges(handle: &Handle) -> Vec<Sample> {
 }
 
 fn members(handle: &Handle, state: &State) -> Vec<Sample> {
-    let view = handle.view.load();
-    let is_alive = |node: NodeId| node == handle.node || view.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let is_alive = |node: NodeId| handle.is_alive(node) == Some(true);
     let mut samples = Vec::new();
     for ((member_state, word), alive) in
         MEMBER_STATES.into_iter().flat_map(|member_state| [(member_state, true), (member_state, false)])

@@ -14,7 +14,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let last_id = state.members.keys().chain(state.removed.keys()).max().map_or(0, |last| last.0);
     // A node that waits for its share may have been started because of this advice.
-    let is_alive = |node: NodeId| node == handle.node || view.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let is_alive = |node: NodeId| handle.is_alive(node) == Some(true);
     let waiting =
         state.members.iter().filter(|(node, member)| member.state == MemberState::Joining && is_alive(**node));
     let mut replacements = waiting.map(|(node, _)| node.0).chain((1..).map(|offset| last_id.saturating_add(offset)));

@@ -22,7 +22,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
         return Vec::new();
     }
     let view = handle.view.load();
-    let is_down = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let is_down = |node: NodeId| handle.is_alive(node) == Some(false);
     let mut waits = Vec::new();
     match &state.change {
         Some(change) => {

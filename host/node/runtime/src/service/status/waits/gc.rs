@@ -39,7 +39,7 @@ pub(in crate::service::status) fn stalled_gc_warning(handle: &Handle, state: &St
 #[must_use]
 pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     let view = handle.view.load();
-    let is_down = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let is_down = |node: NodeId| handle.is_alive(node) == Some(false);
     let closed = state.closed().epoch;
     let mut waits = Vec::new();
     let undrained = view.gc.and_then(|progress| progress.undrained);
