@@ -112,6 +112,13 @@ fn tables_come_with_any_separator_with_or_without_a_title() {
 fn a_first_line_may_declare_the_separator() {
     let text = "sep=;\r\nvalue;key\r\n1;a\r\n;\r\n";
     assert_eq!(read(text), good(&["a/=1"]));
+    assert_eq!(read("sep=;\nReport 2026\n\nkey;value\na;1\n"), good(&["a/=1"]));
+}
+
+#[test]
+fn a_markdown_fence_is_named_as_the_cause() {
+    let rows = read("```json\n{\"key\":\"a\",\"value\":1}\n```\n");
+    assert!(matches!(&rows[..], [Err(error)] if error.contains("Markdown fence")), "{rows:?}");
 }
 
 #[test]

@@ -45,9 +45,10 @@ pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::R
         text = Box::new(Utf8Reader { input: buffered(text), decoder, text: Cursor::default(), has_ended: false });
     }
     let mut text = buffered(text);
+    let start = text.fill_buf().context("can't read the file")?.trim_ascii_start();
+    ensure!(!start.starts_with(b"```"), "the file begins with a Markdown fence. Remove the lines that begin with ```");
     // Zero bytes are valid UTF-8, so UTF-16 without a mark would be stored with them. Later lines may be binary data.
-    let mut first_line =
-        text.fill_buf().context("can't read the file")?.trim_ascii_start().iter().take_while(|byte| **byte != b'\n');
+    let mut first_line = start.iter().take_while(|byte| **byte != b'\n');
     ensure!(
         is_named || !first_line.any(|byte| *byte == 0),
         "the first line has zero bytes, so the file is binary, or in UTF-16 without a byte order mark. Save it as \

@@ -202,6 +202,9 @@ fn check_log_level(level: &str) -> Result<(), String> {
     if !level.contains([',', '=']) {
         return if is_level(level) { Ok(()) } else { Err("no level has that name".to_owned()) };
     }
+    if let Some(old) = level.split(',').map(str::trim).find(|word| word.starts_with("mks::")) {
+        return Err(format!("{old} selects nothing; use the targets that the log shows, such as mks_runtime::net"));
+    }
     // A filter takes an unknown word for a module. If that word was meant as the level, no error is logged.
     let mut words = level.split(',').map(str::trim);
     let has_level = words.clone().any(is_level);

@@ -136,6 +136,7 @@ const BAD_FILES: &[(&str, &[&str])] = &[
     ("[gossip]\nprobe_period_ms = 2000\n", &["mks.toml:2: gossip.probe_period_ms is 2000, more than"]),
     ("[log]\nlevel = \"mks=loud\"\n", &["mks.toml:2: log.level \"mks=loud\" is not a log level"]),
     ("[log]\nlevel = \"inof,mks=debug\"\n", &["mks.toml:2: log.level", "no level is named inof"]),
+    ("[log]\nlevel = \"info,mks::net=debug\"\n", &["mks.toml:2: log.level", "mks::net=debug selects nothing"]),
     ("[log]\nlevel = \"\"\n", &["mks.toml:2: log.level \"\" is not a log level"]),
     ("[node]\nid\u{a0}= 1\n", &["mks.toml:2: ", "the line has a no-break space"]),
     ("[node]\nzone = “a”\n", &["mks.toml:2: ", "the line has a typographic quote"]),

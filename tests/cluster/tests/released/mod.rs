@@ -240,6 +240,7 @@ async fn a_cluster_of_an_old_release_serves_all_its_data_once_its_lost_member_is
         until_prints(&cluster, &ready, "n3 does not answer. If it is lost for good").await;
     }
     fails(&cluster, "mks keyspace create later", "NOT_UPGRADED");
+    fails(&cluster, "mks export --deadline 20s", "waits until all members are upgraded");
     let down = "echo down: $(mks node list | grep DOWN | awk '{ print $2 }') only";
     until_prints(&cluster, down, "down: 3 only").await;
 

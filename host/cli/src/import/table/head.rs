@@ -50,13 +50,12 @@ impl TableHead {
         // Spreadsheets may declare the separator in a first line such as `sep=;`.
         let declared = lines.first().and_then(|line| line.strip_prefix(b"sep=")?.first().copied());
         let options = Options { separator: options.separator.or(declared), ..options.clone() };
+        let top = usize::from(declared.is_some());
         let skipped = match options.title_row {
             Some(TitleRow::Line(line)) if line > lines.len() => bail!("the file ends before line {line}"),
             Some(TitleRow::Line(line)) => line - 1,
-            _ if declared.is_some() => 1,
-            Some(TitleRow::None) => first_filled(&lines),
-            None if !options.columns.is_empty() => first_filled(&lines),
-            None => table_start(&lines, &options)?,
+            None if options.columns.is_empty() => table_start(&lines, top, &options)?,
+            Some(TitleRow::None) | None => top + first_filled(&lines[top..]),
         };
         let text = lines[skipped..].concat();
         let separator = options.separator.map_or_else(|| separator_of(&text, &options), Ok)?;
@@ -68,15 +67,16 @@ fn first_filled(lines: &[Vec<u8>]) -> usize {
     lines.iter().position(|line| !line.trim_ascii().is_empty()).unwrap_or(0)
 }
 
-/// The number of lines above the table. A heading has one cell: a line with more may be data, and is never skipped.
-fn table_start(lines: &[Vec<u8>], options: &Options) -> anyhow::Result<usize> {
+/// The number of lines above the table, which begins no earlier than at `top`. A heading has one cell: a line with more
+/// may be data, and is never skipped.
+fn table_start(lines: &[Vec<u8>], top: usize, options: &Options) -> anyhow::Result<usize> {
     let key = options.key_name().to_lowercase();
     let value = options.value_name().to_lowercase();
-    let first = first_filled(lines);
+    let first = top + first_filled(&lines[top..]);
     let has_key = |line: &Vec<u8>| key.parse::<usize>().is_err() && cells(line, options).contains(&key);
     let Some(title) = lines.iter().position(has_key) else { return Ok(first) };
     let same = Options { separator: Some(most_frequent(&lines[title], options)), ..options.clone() };
-    if lines[..title].iter().all(|line| cells(line, &same).len() <= 1) {
+    if lines[..title].iter().skip(top).all(|line| cells(line, &same).len() <= 1) {
         return Ok(title);
     }
     ensure!(

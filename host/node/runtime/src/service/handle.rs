@@ -182,6 +182,11 @@ impl Handle {
         }
     }
 
+    /// Rejects a scan or a watch while the cluster waits for its upgrade. Their retries would only hide the cause.
+    pub(crate) fn check_serves_streams(&self) -> Result<(), OpError> {
+        if self.awaits_upgrade() { Err(OpError::NotAdmitted) } else { Ok(()) }
+    }
+
     /// Rejects a change while the cluster waits for its upgrade. Only its members can change then.
     pub fn check_upgraded(&self) -> Result<(), Fault> {
         if !self.awaits_upgrade() {

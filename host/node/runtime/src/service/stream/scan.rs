@@ -96,6 +96,7 @@ pub fn start(
     reader: StreamClient,
     plan: ScanPlan,
 ) -> Result<ResponseStream<(ScanChunk, TokenSigner)>, Fault> {
+    handle.check_serves_streams()?;
     let slot = enter(handle)?;
     let StreamClient { caller, unread, stopping } = reader;
     let keyspace = plan.keyspace;

@@ -69,6 +69,7 @@ pub async fn start(
     reader: StreamClient,
     WatchPlan { polls, filter }: WatchPlan,
 ) -> Result<ResponseStream<Notice>, Fault> {
+    handle.check_serves_streams()?;
     let StreamClient { caller, unread, stopping } = reader;
     let keyspace = polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace;
     OpError::if_restoring(&handle.state.load(), keyspace).map_or(Ok(()), Err)?;
