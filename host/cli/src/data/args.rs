@@ -131,6 +131,8 @@ impl WriteArgs {
             expires_ms: None,
             session: Bytes::new(),
             required_level: 0,
+            may_be_first: false,
+            last_seen: None,
             region: self.region.clone().unwrap_or_default(),
         }
     }

@@ -147,6 +147,7 @@ impl From<Fault> for ErrorDetail {
             current: fault.current.map(|current| *current),
             value_omitted: fault.value_omitted,
             cause: fault.cause.into(),
+            clock_ms: 0,
         }
     }
 }

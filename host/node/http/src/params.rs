@@ -143,6 +143,8 @@ impl Params {
             region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
             required_level: 0,
+            may_be_first: false,
+            last_seen: None,
         })
     }
 
