@@ -18,6 +18,7 @@ use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};
 use mks_logic::model::context::{Context, Span};
 use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
@@ -52,6 +53,8 @@ pub struct PendingRequest {
     pub coordinates: bool,
     /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
+    /// Whether the request writes a plain keyspace, and all nodes had the level at which any of them can take a retry.
+    pub has_fence: bool,
 }
 
 impl PendingRequest {
@@ -83,6 +86,10 @@ pub struct Clients {
     reaches: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
+    /// The retries of plain writes that are sent later, each with that time. Their clients go on meanwhile.
+    postponed: Vec<(u64, PendingRequest)>,
+    /// For each client: the highest timestamp of its acknowledged writes.
+    last_seen: Vec<Hlc>,
     /// For each client and key: the values and the causal context that the client last saw. The last map is for the
     /// simulator's own requests.
     known: Vec<BTreeMap<usize, Known>>,
@@ -111,6 +118,8 @@ impl Clients {
             endings: Rng::new(plan.seed, part::ENDINGS + (1 << 32)),
             reaches: Rng::new(plan.seed, part::REGIONS + (1 << 32)),
             to_retry,
+            postponed: Vec::new(),
+            last_seen: vec![Hlc::ZERO; plan.clients],
             known,
             open: BTreeMap::new(),
             tickets: 0,
@@ -178,6 +187,7 @@ impl Clients {
         let request = Request { reach: self.reach(&sim.plan, node, request.sloppy), ..request };
         let request = self.page_of(request, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);
+        let request = self.with_fence(client, request, sim);
         let ticket = self.register(Some(client), node, (request.clone(), observed), sim);
         Some((node, ticket, request))
     }
@@ -247,7 +257,19 @@ impl Clients {
         let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
         let coordinates = retries::coordinates(&request, machine);
         let epoch = sim.log.state.epoch;
-        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
+        let has_fence = retries::has_fence(&request, sim);
+        self.put(PendingRequest {
+            client,
+            request,
+            node,
+            boot_id,
+            sent_us,
+            sent_mono_us,
+            events,
+            coordinates,
+            epoch,
+            has_fence,
+        })
     }
 
     /// Returns the values and the causal context that the simulator's own requests last saw for the key with index
@@ -309,6 +331,9 @@ impl Clients {
         }
         for (at, reply) in pending.answers(reply, sim) {
             record_reply(&mut sim.history, at, &reply, sim.now_us, is_durable(&pending.request, &sim.plan));
+            if let (Some(client), Ok(Answer::Written { written, .. })) = (pending.client, &reply) {
+                self.last_seen[client] = self.last_seen[client].max(*written);
+            }
             let client = pending.client.unwrap_or(self.known.len() - 1);
             self.observe(client, &sim.history.events[at], &reply, sim.plan.workload);
         }
@@ -373,7 +398,6 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
             event.ended = Some(now_us);
         }
-        Ok(_) if history.excuses.get(&at) == Some(&Excuse::RetryAsNewWrite) => {}
         Ok(_) if !durable => _ = history.excuses.insert(at, Excuse::Unsynced),
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {
             history.excuses.insert(at, Excuse::Sloppy);

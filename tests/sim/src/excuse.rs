@@ -8,7 +8,6 @@ pub enum Excuse {
     Unacknowledged,
     Sloppy,
     Unsynced,
-    RetryAsNewWrite,
     NewTimestamp,
     Purged,
     DamagedCopy,
@@ -22,12 +21,11 @@ pub enum Excuse {
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 14] = [
+const EXCUSES: [(Excuse, &str, &str); 13] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may miss a sloppy write until hinted handoff has delivered it"),
     (Excuse::Unsynced, "unsynced", "may be lost if a machine that counted towards W loses power"),
-    (Excuse::RetryAsNewWrite, "retry as a new write", "Any other node treats the retry as a new write"),
-    (Excuse::NewTimestamp, "new timestamp", "its retry may get a new timestamp"),
+    (Excuse::NewTimestamp, "new timestamp", "its first attempt may get a new timestamp"),
     (Excuse::Purged, "purged", "the cluster keeps no record of that key"),
     (Excuse::DamagedCopy, "damaged copy", "one disk is lost or damaged"),
     (Excuse::Paused, "paused", "is paused may answer after the request's deadline"),

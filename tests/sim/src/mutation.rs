@@ -34,6 +34,12 @@ mutations! {
     /// Injected bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale,
     /// although a majority of replicas have already stored it. At that point the timestamp must be final.
     OrderForgotten, "order-forgotten";
+    /// Injected bug: the retry of a write in a plain keyspace counts as a new write.
+    RetryAsNewWrite, "retry-as-new-write";
+    /// Injected bug: a first attempt that was held up gets a timestamp as if it had just been sent.
+    LateAttemptPrompt, "late-attempt-prompt";
+    /// Injected bug: the items of one key apply in the opposite order of their batch.
+    BatchReversed, "batch-reversed";
     /// Injected bug: a node that has lost the reply to a forwarded write says that it reaches no owner.
     LostForwardDenied, "lost-forward-denied";
     /// Injected bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).

@@ -97,6 +97,8 @@ pub struct Plan {
     pub ttl_ms: u64,
     /// Whether clients also touch keys. In a linearizable keyspace, some puts or all increments keep the lifetime.
     pub touches: bool,
+    /// The percentage of the plain writes whose first attempt is held up, and of those whose acknowledgement is lost.
+    pub held_percent: u64,
     /// Set if some ranges, scans and watches have a filter. It leaves out the multiples of this number.
     pub filter: Option<u8>,
     /// All clients pause together from time to time, for long enough that records are purged.

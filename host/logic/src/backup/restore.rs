@@ -32,7 +32,7 @@ pub enum Restored {
     Unchanged,
     /// The key is deleted in the backup, or has expired by now.
     Absent,
-    /// The key already had a value, and [`RestoreMode::Missing`] left it alone.
+    /// The key already had a value, and [`RestoreMode::Missing`] left it alone. Or a client has just written it.
     Kept,
     /// The values were written, but the keyspace's resolver preferred or merged in another version.
     Overruled,
@@ -108,6 +108,8 @@ pub struct KeyRestore {
     /// an interrupted attempt, stays before the last write of the repeat.
     leading_after: Option<Hlc>,
     reads_back: bool,
+    /// The latest timestamp that the first read has found.
+    last_seen: Option<Hlc>,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
     /// Set if the values become siblings.
@@ -172,6 +174,7 @@ impl KeyRestore {
             leading_after: (writes.may_lose() && !(is_undo && only_missing))
                 .then(|| state.closed().clock.max(closed_at)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
+            last_seen: None,
             context: None,
             dots: writes
                 .has_siblings()
@@ -219,7 +222,14 @@ impl KeyRestore {
         let leading_after = if is_last { None } else { self.leading_after };
         let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
         let backdated_after = self.backdated_after.or(leading_after);
-        let request = Request { expires_ms, context, condition, backdated_after, ..request(operation) };
+        let request = Request {
+            expires_ms,
+            context,
+            condition,
+            backdated_after,
+            last_seen: self.last_seen,
+            ..request(operation)
+        };
         if self.writes.kind.joins_states() && self.attempt.undo.is_some() {
             // A second replacement, or one that is still on its way, would remove the operations after the first.
             let request_id = Some(item_id(self.attempt.id, fingerprint(&self.key, None)));
@@ -303,10 +313,19 @@ impl KeyRestore {
         Progress::Pending(Self { stage: RestoreStage::Read, backdated_after, leading_after, ..self })
     }
 
+    /// Takes the error [`OpError::Overtaken`] of [`Self::request`]: a client may have written the key since the read.
+    /// Returns `None` if the keyspace is not plain, so that the error has another cause.
+    #[must_use]
+    pub fn overtaken(self) -> Option<Progress> {
+        let is_plain = self.writes.may_lose() || self.writes.kind == KeyspaceKind::LastWriteWins;
+        is_plain.then_some(Progress::Done(Restored::Kept))
+    }
+
     fn take_read(&mut self, answer: Answer) -> CurrentValues {
         match answer {
             Answer::Found { versions, context, latest } => {
                 self.context = context;
+                self.last_seen = Some(latest);
                 self.backdated_after = self.backdated_after.map(|after| after.max(latest));
                 self.leading_after = self.leading_after.map(|after| after.max(latest));
                 let is_interrupted = self.adapt_dots(&versions);

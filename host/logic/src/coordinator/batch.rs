@@ -1,9 +1,10 @@
-//! The coordinator's state for one batch, which collects the replies of independent writes.
+//! The coordinator's state for one batch, which orders the items of each key, and collects their replies.
 
 use super::retry::RequestId;
 use crate::protocol::answer::{Answer, Reply};
-use crate::protocol::error::OpError;
-use alloc::collections::VecDeque;
+use crate::protocol::error::{OpError, WriteEffect};
+use crate::protocol::request::Request;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 /// The most bytes of stored values that a batch returns with its failed conditions. Further failures have no value.
@@ -42,26 +43,95 @@ pub struct BatchOp {
     pending: usize,
     /// The size of the values in the failed conditions among `replies`.
     current_bytes: usize,
+    /// The items that can start, in their order. `None` if a later item has taken its place.
+    ready: VecDeque<(u32, Option<Request>)>,
+    /// For an item, the next one of its key, which starts when it has ended.
+    successors: BTreeMap<u32, (u32, Request)>,
+    /// For an item, the earlier one of its key whose place it has taken.
+    replaced: BTreeMap<u32, u32>,
+    /// Whether the node is starting the ready items right now.
+    pub is_starting: bool,
+}
+
+/// Whether no attempt of an item that has ended with `reply` can take effect after the next item of its key.
+fn is_settled(reply: &Reply) -> bool {
+    reply.as_ref().err().is_none_or(|error| {
+        error.effect() == WriteEffect::Rejected || matches!(error, OpError::ValueRefused { retried: false, .. })
+    })
 }
 
 impl BatchOp {
     #[must_use]
     pub fn new(items: usize, request_id: Option<RequestId>) -> Self {
-        Self { request_id, replies: alloc::vec![None; items], pending: items, current_bytes: 0 }
+        Self {
+            request_id,
+            replies: alloc::vec![None; items],
+            pending: items,
+            current_bytes: 0,
+            ready: VecDeque::with_capacity(items),
+            successors: BTreeMap::new(),
+            replaced: BTreeMap::new(),
+            is_starting: false,
+        }
+    }
+
+    /// Adds the first item of a key. Items must be added in their order.
+    pub fn add(&mut self, item: u32, request: Request) {
+        self.ready.push_back((item, Some(request)));
+    }
+
+    /// Adds an item that starts when `previous` has ended. If that may still take effect, the item gets its error.
+    pub fn add_after(&mut self, previous: u32, item: u32, request: Request) {
+        self.successors.insert(previous, (item, request));
+    }
+
+    /// Adds an item that overwrites `previous`. That one is not written, and gets the same reply.
+    pub fn add_instead_of(&mut self, previous: u32, item: u32, request: Request) {
+        if let Ok(at) = self.ready.binary_search_by_key(&previous, |(item, _)| *item) {
+            self.ready[at].1 = None;
+        }
+        self.replaced.insert(item, previous);
+        self.add(item, request);
+    }
+
+    /// The size of the items that wait for another one.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
+        self.successors.values().map(|(_, request)| request.bytes()).sum()
+    }
+
+    /// Takes the next item that can start.
+    pub fn take_ready(&mut self) -> Option<(u32, Request)> {
+        core::iter::from_fn(|| self.ready.pop_front()).find_map(|(item, request)| Some((item, request?)))
+    }
+
+    fn record(&mut self, item: u32, reply: Reply) {
+        if let Some(slot @ None) = self.replies.get_mut(item as usize) {
+            *slot = Some(reply);
+            self.pending -= 1;
+        }
     }
 
     /// Records the reply to one write of the batch. Once all writes have a reply, returns the reply for the whole
     /// batch.
-    pub fn replied(&mut self, item: u32, mut reply: Reply) -> Option<Reply> {
+    pub fn replied(&mut self, mut item: u32, mut reply: Reply) -> Option<Reply> {
         if let Err(OpError::ConditionFailed { current: Some(current) }) = &mut reply {
             current.value.take_if(|value| self.current_bytes + value.len() > CURRENT_BYTES_MAX);
             self.current_bytes += current.value_bytes();
         }
-        let slot = self.replies.get_mut(item as usize)?;
-        if slot.is_none() {
-            *slot = Some(reply);
-            self.pending -= 1;
+        loop {
+            let next = match self.successors.remove(&item) {
+                Some((next, request)) if is_settled(&reply) => {
+                    self.ready.push_back((next, Some(request)));
+                    None
+                }
+                Some((next, _)) => Some(next),
+                None => self.replaced.remove(&item),
+            };
+            let Some(next) = next else { break };
+            self.record(core::mem::replace(&mut item, next), reply.clone());
         }
+        self.record(item, reply);
         if self.pending > 0 {
             return None;
         }

@@ -91,6 +91,17 @@ impl OwnerProgress {
     }
 }
 
+/// Which versions the reply of a read has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shown {
+    /// Those that a client sees.
+    Values,
+    /// The [rivals](replica::rivals) for a resolver.
+    Rivals,
+    /// All, also tombstones and expired values.
+    Stored,
+}
+
 /// The coordinator's state of one read in progress.
 #[derive(Clone, Debug)]
 pub struct ReadOp {
@@ -103,7 +114,7 @@ pub struct ReadOp {
     refusals: BTreeSet<Refused>,
     spread: Spread,
     began: (MonoUs, Epoch),
-    includes_deletes: bool,
+    shown: Shown,
     options: QuorumOptions,
     timestamp_min: Hlc,
 }
@@ -161,7 +172,7 @@ impl ReadOp {
             refusals,
             spread,
             began,
-            includes_deletes: false,
+            shown: Shown::Values,
             options: QuorumOptions::default(),
             timestamp_min: Hlc::ZERO,
         }
@@ -186,16 +197,14 @@ impl ReadOp {
         Self { began, ..self }
     }
 
-    /// Sets whether the reply has the [rivals](replica::rivals) for a resolver, instead of the values.
     #[must_use]
-    pub fn with_deletes(self, include: bool) -> Self {
-        Self { includes_deletes: include, ..self }
+    pub fn showing(self, shown: Shown) -> Self {
+        Self { shown, ..self }
     }
 
-    /// Whether the reply has the [rivals](replica::rivals) for a resolver, instead of the values.
     #[must_use]
-    pub fn includes_deletes(&self) -> bool {
-        self.includes_deletes
+    pub const fn shown(&self) -> Shown {
+        self.shown
     }
 
     /// Records what the client demands of the quorum, for a restart of the read.
@@ -400,10 +409,10 @@ impl ReadOp {
     fn answer(&self, resolve: &dyn Resolve, wall_ms: u64) -> Reply {
         let reading = Reading::of(resolve, self.policy, self.records().cloned());
         let context = self.policy.kind.is_causal().then(|| reading.record.context());
-        let versions = if self.policy.kind.has_data_type() {
+        let versions = if self.policy.kind.has_data_type() || self.shown == Shown::Stored {
             // Tombstones and expired versions are needed to decide which states count as deleted.
             reading.record.into_versions()
-        } else if self.includes_deletes {
+        } else if self.shown == Shown::Rivals {
             replica::rivals(self.policy, &self.key, reading.record.into_versions(), wall_ms)?
         } else {
             reading.into_values(&self.key, wall_ms)?

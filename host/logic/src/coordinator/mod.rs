@@ -5,6 +5,7 @@
 
 pub mod quorum;
 pub mod retry;
+pub mod fence;
 pub mod put;
 pub mod availability;
 pub mod votes;

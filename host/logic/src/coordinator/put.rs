@@ -36,7 +36,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::protocol::operation::Operation;
-use crate::protocol::request::Request;
+use crate::protocol::request::{Request, Turn};
 use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -100,6 +100,8 @@ pub struct WriteOp {
     pub apply: Option<Apply>,
     /// The claim with which this attempt has fenced off the earlier ones. Zero for the first attempt.
     pub claim: Hlc,
+    /// The write may get a new timestamp only until this Unix time in milliseconds.
+    pub until_ms: Option<u64>,
     expected: ExpectedAnswer,
     /// The coordinator's epoch when the request began. For a CRDT operation, that is before its initial read.
     pub began: Epoch,
@@ -178,6 +180,7 @@ impl WriteOp {
             write,
             apply: None,
             claim: Hlc::ZERO,
+            until_ms: if let Turn::First { until_ms, .. } = request.turn { Some(until_ms) } else { None },
             expected: ExpectedAnswer::of(request, policy),
             skipped: 0,
             owners: Nodes::new(),
@@ -295,11 +298,7 @@ impl WriteOp {
     /// applied the write's CRDT operation, the returned dot is that attempt's dot.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
-        let identity = WriteIdentity {
-            ordered: self.is_ordered(),
-            skipped: self.skipped,
-            ..WriteIdentity::of(&self.write.version)
-        };
+        let identity = WriteIdentity { skipped: self.skipped, ..WriteIdentity::of(&self.write.version) };
         match self.apply {
             Some(Apply { action: ApplyAction::Rewrite(dot), .. }) if self.lacks_dot() => {
                 WriteIdentity { dot, ..identity }

@@ -55,20 +55,23 @@ pub struct WriteIdentity {
     pub epoch: Epoch,
     /// When the written value expires, in Unix milliseconds. A retry does not extend this time.
     pub expires_ms: u64,
-    /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
-    pub ordered: bool,
     /// How many counters were skipped when `dot` was allocated. The write marks them as superseded, so that the causal
     /// context has no gap.
     pub skipped: u64,
 }
 
 impl WriteIdentity {
-    /// Copies the dot, timestamp, epoch and expiry of `version`, for use in a retry of the write. The timestamp is not
-    /// marked as final, so the retry may still raise it.
+    /// Copies the dot, timestamp, epoch and expiry of `version`, for use in a retry of the write.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
-        Self { dot, written, epoch, expires_ms, ordered: false, skipped: 0 }
+        Self { dot, written, epoch, expires_ms, skipped: 0 }
+    }
+
+    /// The timestamp that the coordinator has issued. A touch keeps that of its value, and has its own in its dot.
+    #[must_use]
+    pub fn issued(&self) -> Hlc {
+        Version::touch_of(self.dot).unwrap_or(self.written)
     }
 }
 
@@ -166,6 +169,12 @@ impl Attempts {
         seen
     }
 
+    /// Whether this node has coordinated the write with this `fingerprint` under the id `request`.
+    #[must_use]
+    pub fn is_of(&self, request: RequestId, fingerprint: u64) -> bool {
+        self.known.get(&request).is_some_and(|(known, _)| *known == Some(fingerprint))
+    }
+
     /// The reply of this write, if an earlier attempt has succeeded.
     #[must_use]
     pub fn reply_of(&self, request: RequestId, fingerprint: u64) -> Option<Reply> {
@@ -235,7 +244,7 @@ mod tests {
 
     fn identity(counter: u64) -> WriteIdentity {
         let (dot, written) = (Dot { counter, ..Dot::default() }, Hlc(counter));
-        WriteIdentity { dot, written, epoch: Epoch(1), expires_ms: 0, ordered: false, skipped: 0 }
+        WriteIdentity { dot, written, epoch: Epoch(1), expires_ms: 0, skipped: 0 }
     }
 
     #[test]

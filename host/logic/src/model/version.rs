@@ -194,7 +194,13 @@ impl Version {
     /// The timestamp of the touch, if this is a result of [`Self::touched`].
     #[must_use]
     pub fn touched_at(&self) -> Option<Hlc> {
-        self.dot.incarnation.0.checked_sub(Self::TOUCHED_BIT).map(Hlc)
+        Self::touch_of(self.dot)
+    }
+
+    /// The timestamp of the touch, if a result of [`Self::touched`] has this dot.
+    #[must_use]
+    pub fn touch_of(dot: Dot) -> Option<Hlc> {
+        dot.incarnation.0.checked_sub(Self::TOUCHED_BIT).map(Hlc)
     }
 
     /// Whether this is a result of [`Self::touched`].

@@ -64,6 +64,7 @@ use op_table::OpTable;
 use owner::EarlyRequests;
 use requests::dedup::{Claims, DedupOp};
 use requests::pack::{PackOp, Packs};
+use requests::plain::{Grants, HeldWrite};
 use requests::plugin::PluginOp;
 use requests::read_repair::Repairs;
 use requests::watch::Watches;
@@ -102,8 +103,8 @@ pub struct NodeOptions {
     pub seed: u64,
     /// Loaded by [`crate::replica::scrub::load`].
     pub scrub: StoredScrub,
-    /// For how long the machine has been running. Earlier writes that were not synced may be lost.
-    pub machine_age_ms: u64,
+    /// From [`crate::port::StoreStats::may_lack_unsynced`].
+    pub may_lack_unsynced: bool,
 }
 
 /// The client, peer or enclosing request that gets an operation's reply.
@@ -167,6 +168,8 @@ pub(crate) enum OpKind {
     Validation(Box<requests::dispatch::validation::ValidationOp>),
     /// A retry in a causal keyspace. It waits for the owners to say whether they have applied an earlier attempt.
     Dedup(Box<DedupOp>),
+    /// A write in a plain keyspace that may not be the first attempt, and waits for its turn.
+    Held(Box<HeldWrite>),
     /// A linearizable read that tries to answer in one round trip.
     Peek(Box<requests::linearizable::Peek>),
     /// A linearizable request that waits for a Paxos round of its key.
@@ -218,6 +221,7 @@ pub struct Node {
 
     // The node as an owner.
     early: EarlyRequests,
+    grants: Grants,
     /// Peers whose ring differs from this node's ring for the same epoch. [`Node::take_forked`] empties the set.
     forked: BTreeSet<NodeId>,
 
@@ -244,7 +248,8 @@ impl Node {
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
         let attempts = Attempts::new(options.limits.request_ids_max);
-        let claims = Claims::new(options.limits.request_ids_max, options.machine_age_ms);
+        let claims = Claims::new(options.limits.request_ids_max, options.may_lack_unsynced);
+        let grants = Grants::new(options.limits.request_ids_max);
         let view = NodeView {
             step_us: 0,
             me: options.me,
@@ -275,6 +280,7 @@ impl Node {
             attempts,
             timed_out_batches: TimedOutBatches::default(),
             claims,
+            grants,
             repairs: Repairs::default(),
             watches: Watches::default(),
             packs: Packs::default(),

@@ -6,6 +6,7 @@ use super::{Node, Step, Waiter};
 use crate::cluster::gossip::Membership;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::Clocks;
+use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::message::Message;
 use crate::protocol::request::Request;
@@ -56,11 +57,19 @@ impl Node {
             Message::Dedup { tag, key, id, claim, epoch } => {
                 self.serve_dedup(step, from, tag, DedupAsk { key, id, claim, epoch });
             }
+            Message::Claim { tag, id, is_timed, keyspace, partition } => {
+                let taken_ms = self.grant(step, (from, tag), id, is_timed, (keyspace, partition));
+                self.send(step, from, Message::Claimed { tag, taken_ms });
+            }
+            Message::Claimed { tag, taken_ms } => self.on_claimed(step, tag, from, taken_ms),
             Message::Written { tag, outcome } => self.on_written(step, tag, from, &outcome),
             Message::Found { tag, outcome } if self.scrub.is_fetching(tag) => {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.on_answer(cx, neighbors, tag, from, outcome));
             }
             Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
+            Message::Forward { tag, remaining_ms, .. } if self.has_outwaited(step, clock, remaining_ms) => {
+                self.reply(step, Waiter::Peer { node: from, tag }, Err(OpError::Busy { operations: 0 }));
+            }
             Message::Forward { tag, request, remaining_ms } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
                 // A request that names no client connection counts as one of the peer's own, with its node id.
@@ -79,6 +88,12 @@ impl Node {
             }
             Message::Voted { tag, vote } => self.on_voted(step, tag, from, vote),
         }
+    }
+
+    /// Whether a forwarded request has waited beyond its deadline while this process was paused.
+    fn has_outwaited(&self, step: &Step<'_>, sent: Clocks, remaining_ms: u64) -> bool {
+        let waited_ms = step.now.since(sent);
+        waited_ms > remaining_ms.saturating_add(self.view.limits.clock_offset_max_ms) && self.was_just_paused(step)
     }
 
     pub(crate) fn on_link_change(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {

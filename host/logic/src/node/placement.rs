@@ -111,12 +111,12 @@ impl Node {
         let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return };
         let options = op.options();
         let (began_us, _) = op.begun();
-        let includes_deletes = op.includes_deletes();
+        let shown = op.shown();
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
         match self.read_op(step.now.mono_us, op.key.clone(), options).map(|op| op.at_least(timestamp_min)) {
             Ok(op) => {
                 let Some(Op { waiter, deadline, .. }) = self.ops.remove(tag) else { return impossible() };
-                let kind = OpKind::Read(op.began((began_us, self.view.state.epoch)).with_deletes(includes_deletes));
+                let kind = OpKind::Read(op.began((began_us, self.view.state.epoch)).showing(shown));
                 self.begin_read(step, Op { waiter, deadline, bytes: 0, kind });
             }
             Err(error) => self.finish(step, tag, Err(error)),

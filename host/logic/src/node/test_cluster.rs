@@ -44,7 +44,7 @@ const START_MS: u64 = 1_800_000_000_000;
 
 fn new_node(id: u64, limits: &Limits, scrub: StoredScrub) -> Node {
     let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-    Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub, machine_age_ms: u64::MAX })
+    Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub, may_lack_unsynced: false })
 }
 
 impl TestCluster {

@@ -201,6 +201,9 @@ pub struct StoreStats {
     pub memory: Option<EngineMemory>,
     /// The first [`StoreError::Corrupt`] of a read since the store was opened.
     pub damage: Option<String>,
+    /// Whether the store may lack writes that an earlier process had not synced: that process did not close it in
+    /// order, or closed it within the lifetime of a receipt after such a stop.
+    pub may_lack_unsynced: bool,
     /// Batches applied since the store was opened.
     pub batches: u64,
     /// Fsyncs requested since the store was opened.

@@ -128,7 +128,7 @@ pub enum OpError {
          the outcome"
     )]
     InProgress,
-    /// The owners have not ruled out an earlier attempt of a write in a causal keyspace. This one was not applied.
+    /// The owners have not ruled out an earlier attempt of a write. This one was not applied.
     #[error(
         "{}; this attempt changed nothing. Send it again with the same request id and the option `retried`, to any \
          node",
@@ -168,6 +168,18 @@ pub enum OpError {
          with a new UUIDv7 as its request id if needed. If this was a first attempt, correct the client's clock"
     )]
     Forgotten,
+    /// The retry of a write in a plain keyspace can't rule out that it would undo a later write.
+    #[error(
+        "an earlier attempt of this write may have been applied, and the key may have been written again since. This \
+         attempt changed nothing. Read the key, then send the write with a new UUIDv7 as its request id if needed"
+    )]
+    Overtaken,
+    /// The first attempt of a write in a plain keyspace has an id whose time is far from `now_ms`.
+    #[error(
+        "the time in the request id is too far from this node's clock, so a retry could undo later writes. Nothing was \
+         written. Create the id just before the write, and correct the client's clock (NTP)"
+    )]
+    ClientClock { now_ms: u64 },
     /// A restore is filling the keyspace, so clients can't use it.
     #[error(
         "keyspace {keyspace:?} is closed while it is restored from backup {backup:?}. This attempt changed nothing; \
@@ -254,6 +266,7 @@ impl OpError {
             | Self::NotUpgraded { .. }
             | Self::Restoring { .. }
             | Self::DataLost { .. }
+            | Self::ClientClock { .. }
             | Self::Type { .. }
             | Self::ValueRefused { retried: false, .. }
             | Self::Inspector { .. } => WriteEffect::Nothing,
@@ -263,6 +276,7 @@ impl OpError {
             | Self::ValueRefused { retried: true, .. }
             | Self::InProgress
             | Self::EarlierAttempt { .. }
+            | Self::Overtaken
             | Self::Forgotten => WriteEffect::Unknown,
         }
     }
@@ -291,8 +305,8 @@ fn timeout_advice(write: bool, missed: MissedQuorum) -> String {
     }
     let owners = if missed == MissedQuorum::Unknown { "any of them" } else { "more of them" };
     alloc::format!(
-        "The write may be on {owners}. If it has a request id, send it to this node again with that id and the \
-         option `retried`"
+        "The write may be on {owners}. If it has a request id, send it again with that id and the option \
+         `retried`"
     )
 }
 

@@ -9,7 +9,7 @@ use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::erasure::KnownDelete;
-use crate::model::id::{Dot, Epoch, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -58,6 +58,21 @@ pub enum Message {
         /// The epoch in which the coordinator has chosen whom to ask. An owner that knows a later ring answers
         /// [`WriteOutcome::StaleEpoch`]. `None` unless both nodes support [`crate::cluster::DEDUP_EPOCH_LEVEL`].
         epoch: Option<Epoch>,
+    },
+    /// Asks an owner to grant the request id of a write in a plain keyspace to this attempt, and to no other.
+    Claim {
+        tag: Tag,
+        id: u128,
+        /// Whether the id is a UUIDv7 with a plausible time.
+        is_timed: bool,
+        keyspace: KeyspaceId,
+        partition: PartitionId,
+    },
+    /// The answer to [`Message::Claim`].
+    Claimed {
+        tag: Tag,
+        /// Another attempt has claimed the id, or may have, at least this many milliseconds ago. `None`: it is granted.
+        taken_ms: Option<u64>,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
     StoreHint {
@@ -153,6 +168,7 @@ impl Message {
             Self::Written { tag, .. } | Self::Found { tag, .. } | Self::Listed { tag, .. } => *tag,
             Self::Forwarded { tag, .. } | Self::Synced { tag, .. } => *tag,
             Self::Paxos { tag, .. } | Self::Voted { tag, .. } => *tag,
+            Self::Claim { tag, .. } | Self::Claimed { tag, .. } => *tag,
             Self::Relay { write, .. } => write.tag(),
         }
     }
@@ -162,10 +178,10 @@ impl Message {
     pub const fn is_answer(&self) -> bool {
         match self {
             Self::Written { .. } | Self::Found { .. } | Self::Forwarded { .. } | Self::Synced { .. } => true,
-            Self::Listed { .. } | Self::Voted { .. } => true,
+            Self::Listed { .. } | Self::Voted { .. } | Self::Claimed { .. } => true,
             Self::Write { .. } | Self::StoreHint { .. } | Self::Read { .. } | Self::List { .. } => false,
             Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } | Self::Paxos { .. } => false,
-            Self::Relay { .. } => false,
+            Self::Relay { .. } | Self::Claim { .. } => false,
         }
     }
 }
@@ -211,7 +227,7 @@ pub enum WriteOutcome {
     DedupUnknown {
         /// It has all receipts of the last this many milliseconds.
         known_ms: u64,
-        /// It also has the older receipts that were synced: its machine has restarted, but it was not rebuilt.
+        /// It also has the older receipts that were synced: its store was not closed in order, but not rebuilt.
         has_synced: bool,
     },
     /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the

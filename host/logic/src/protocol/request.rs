@@ -33,6 +33,17 @@ impl Origin {
     }
 }
 
+/// Which timestamps an attempt of a write in a plain keyspace may get. See [`crate::coordinator::fence`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Turn {
+    /// Any. The write has no fence, or its coordinator has not decided yet.
+    Free,
+    /// New ones above the fence, until this Unix time in milliseconds.
+    First { above: Hlc, until_ms: u64 },
+    /// No new one.
+    Retry { fence: Hlc },
+}
+
 /// A client's request with its options.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
@@ -51,11 +62,16 @@ pub struct Request {
     pub keeps_ttl: bool,
     /// For an operation of a data type: a query to answer on the state right after it.
     pub question: Option<Bytes>,
-    /// An idempotency key that the client chooses. If the client retries a write on the same node, the write is applied
-    /// only once.
+    /// An idempotency key that the client chooses, so that a write takes effect once however often it is sent.
     pub request_id: Option<u128>,
     /// The client sent this request before, to this node or to another one.
     pub retried: bool,
+    /// The client sets `retried` on all attempts, because it can't tell which one is the first.
+    pub may_be_first: bool,
+    /// The highest timestamp that the client had seen before its first attempt, if it tells that.
+    pub last_seen: Option<Hlc>,
+    /// The coordinator sets this. It is not forwarded.
+    pub turn: Turn,
     /// For a client's first attempt of a linearizable write: when the first node received it, in Unix milliseconds.
     /// That node sets the time. If `retried` is true as well, a node has repeated the request, and not the client.
     pub first_arrived_ms: Option<u64>,
@@ -101,6 +117,9 @@ impl Request {
             question: None,
             request_id: None,
             retried: false,
+            may_be_first: false,
+            last_seen: None,
+            turn: Turn::Free,
             first_arrived_ms: None,
             context: None,
             sloppy: false,
@@ -120,6 +139,13 @@ impl Request {
     #[must_use]
     pub fn restored_dot(&self) -> Option<Dot> {
         if self.origin.restores() { self.request_id.and_then(Version::restored_dot) } else { None }
+    }
+
+    /// Whether the coordinator of a write in a plain keyspace remembers its attempt. A client that sends `last_seen`
+    /// retries at other nodes, so that would only cost time.
+    #[must_use]
+    pub const fn is_remembered(&self) -> bool {
+        self.last_seen.is_none()
     }
 
     /// The size of all keys, values and contexts of the request.

@@ -161,6 +161,7 @@ async fn finish(
                 tokio::time::sleep(REREAD_PAUSE).await;
                 restore.condition_failed(&handle.state.load())
             }
+            Err(fault) if fault.reason == Reason::OutcomeUnknown => restore.overtaken().ok_or(fault)?,
             Err(fault) => return Err(fault),
         };
     }

@@ -37,6 +37,8 @@ pub struct Fault {
     pub value_omitted: bool,
     /// The special case of the reason.
     pub cause: ErrorCause,
+    /// For a client whose clock is wrong: the node's, in Unix milliseconds. Zero for other errors.
+    pub clock_ms: u64,
 }
 
 impl Fault {
@@ -54,6 +56,7 @@ impl Fault {
             current: None,
             value_omitted: false,
             cause: ErrorCause::Other,
+            clock_ms: 0,
         }
     }
 
@@ -118,6 +121,9 @@ impl From<&OpError> for Fault {
             fault.needed = *needed;
             fault.owners = *owners;
         }
+        if let OpError::ClientClock { now_ms } = error {
+            fault.clock_ms = *now_ms;
+        }
         if let OpError::ConditionFailed { current: Some(current) } = error {
             fault.value_omitted = current.value.is_none();
             fault.current = Some(Box::new(version_message((**current).clone())));
@@ -147,7 +153,7 @@ impl From<Fault> for ErrorDetail {
             current: fault.current.map(|current| *current),
             value_omitted: fault.value_omitted,
             cause: fault.cause.into(),
-            clock_ms: 0,
+            clock_ms: fault.clock_ms,
         }
     }
 }
@@ -196,6 +202,8 @@ mod tests {
             OpError::NoOwner,
             OpError::NoAdmittedOwner,
             OpError::ClockOff { offset_ms: 900 },
+            OpError::ClientClock { now_ms: 900 },
+            OpError::Overtaken,
             OpError::NotUpgraded { nodes: Vec::new() },
             OpError::Restoring { keyspace: "carts".into(), backup: "monday".into() },
             OpError::DataLost { keyspace: "locks".into() },

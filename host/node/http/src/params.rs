@@ -143,7 +143,7 @@ impl Params {
             region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
             required_level: 0,
-            may_be_first: false,
+            may_be_first: may_be_retry,
             last_seen: None,
         })
     }

@@ -17,7 +17,7 @@ use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::StoreError;
 use mks_logic::replica::scrub::{self, StoredScrub};
 use mks_logic::salvage::Salvage;
-use mks_os::clock::{NodeClock, machine_age};
+use mks_os::clock::NodeClock;
 use mks_os::lifecycle::{Lifecycle, Opened};
 use mks_runtime::driver::disk::{Disk, DiskParts, SharedDigests, StoreTimers};
 use mks_runtime::driver::event::Event;
@@ -203,7 +203,7 @@ impl BootedNode {
             gossip: self.config.gossip,
             seed: seed(self.log.boot_id()),
             scrub,
-            machine_age_ms: machine_age().as_millis() as u64,
+            may_lack_unsynced: store.may_lack_unsynced,
         });
         Ok(EventLoopParts {
             node,

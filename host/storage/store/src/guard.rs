@@ -152,6 +152,7 @@ impl Store for GuardedStore {
             disk: self.writer.disk.as_ref().and_then(|disk| disk.space.disk_space()),
             memory: self.writer.engine.memory(),
             damage: self.damage(),
+            may_lack_unsynced: self.writer.disk.as_ref().is_some_and(|disk| disk.beacons.may_lack_unsynced()),
             batches: self.writer.written.load(Ordering::Relaxed),
             fsyncs: self.writer.fsyncs.load(Ordering::Relaxed),
             stall_us: self.writer.stall_us.load(Ordering::Relaxed),

@@ -69,7 +69,7 @@ impl Harness {
             gossip: GossipSettings::default(),
             seed: 1,
             scrub: StoredScrub::default(),
-            machine_age_ms: u64::MAX,
+            may_lack_unsynced: false,
         };
         let disk = Disk::default();
         let keyspaces = FORMED.all_copies_max();

@@ -131,6 +131,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<durability::acks::Acks>::default(),
         Box::<durability::backups::Backups>::default(),
+        Box::<consistency::batches::BatchOrder>::default(),
         Box::<node::bounds::Bounds>::default(),
         Box::<durability::chosen::ChosenValues>::default(),
         Box::<durability::convergence::Convergence>::default(),
@@ -158,6 +159,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<consistency::merging::Merging>::default(),
         Box::<durability::moves::Moves>::default(),
         Box::<durability::offers::Offers>::default(),
+        Box::<consistency::once::Once>::default(),
         Box::<consistency::order::Order>::default(),
         Box::<node::meta_cache::MetaCache>::default(),
         Box::<consistency::phantoms::Phantoms>::default(),

@@ -38,8 +38,8 @@ pub struct Machine {
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
     pub scrub: StoredScrub,
-    /// The time of the last power cut.
-    pub lost_power_us: Option<u64>,
+    /// Whether a process has ended on this machine.
+    pub has_crashed: bool,
     pub dots: DotAllocator,
     /// The node's mock plugins: conflict resolvers, CRDTs and inspectors.
     pub plugins: MockPlugins,
@@ -104,7 +104,7 @@ impl Machine {
             damage: Damage::default(),
             digests: SharedDigests::default(),
             scrub: StoredScrub::default(),
-            lost_power_us: None,
+            has_crashed: false,
             dots: DotAllocator::default(),
             plugins: MockPlugins::Healthy,
             state,

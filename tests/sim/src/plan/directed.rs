@@ -72,6 +72,8 @@ static DIRECTED: &[Scenario] = &[
     scenario("cut-lifetimes", regions::cut_lifetimes, &[Bug::ExpiryCutsOff]),
     scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
     scenario("retried-puts", retried_puts, &[Bug::NoPutReceipts]),
+    scenario("late-retries", Plan::late_retries, &[Bug::RetryAsNewWrite, Bug::LateAttemptPrompt]),
+    scenario("batches", |seed| busy(seed, Workload::Batches, &[Fault::SlowLink]), &[Bug::BatchReversed]),
     scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
     scenario("sessions", sessions, &[Bug::SessionForgets]),

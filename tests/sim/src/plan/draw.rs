@@ -92,6 +92,30 @@ impl Plan {
         }
     }
 
+    /// Derives an ordinary run in a plain keyspace that is so long and quiet that retries can wait for their turn, and
+    /// often find their keys unchanged.
+    #[must_use]
+    pub fn late_retries(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, part::LATE_RETRIES);
+        let plan_of = if rng.chance(30) { Self::erasing } else { Self::draw };
+        let is_plain = |plan: &Self| !plan.workload.is_causal() && plan.paxos.is_none();
+        let plan = std::iter::repeat_with(|| plan_of(rng.draw())).find(is_plain).unwrap_or_else(|| Self::calm(seed));
+        Self {
+            seed,
+            scenario: Some("late-retries"),
+            held_percent: 15,
+            keys: rng.between(4, 24),
+            clients: 5,
+            operations: 240,
+            think_us: 300 * MS,
+            load_us: 8_000 * MS,
+            every_us: plan.every_us.max(600 * MS),
+            epoch_us: plan.epoch_us.max(rng.pick(&[1_000, 4_000]) * MS),
+            rests: false,
+            ..plan
+        }
+    }
+
     /// Derives all parameters of a simulation run from its seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
@@ -130,6 +154,7 @@ impl Plan {
             limits: limits(&mut rng),
             gossip: gossip(&mut rng),
             sessions_percent: SESSIONS_PERCENT,
+            held_percent: 2,
             ..Self::calm(seed)
         }
         .variants()

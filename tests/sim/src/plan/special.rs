@@ -39,6 +39,7 @@ impl Plan {
             ttl_ms: 0,
             rests: false,
             touches: false,
+            held_percent: 0,
             filter: None,
             paxos: None,
             backups: false,

@@ -1,4 +1,4 @@
-//! A workload that mixes batches of puts and deletes with single-key requests.
+//! A workload that mixes batches of puts and deletes with single-key requests. A batch may have a key several times.
 
 use super::Generator;
 use mks_logic::protocol::operation::{Item, Operation};
@@ -9,7 +9,11 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
         45..65 => Operation::Put { key: generator.key(), value: generator.value() },
         65..72 => Operation::Delete { key: generator.key() },
         _ => {
-            let keys = generator.keys.to_vec();
+            let mut keys = generator.keys.to_vec();
+            keys.truncate(6);
+            for _ in 0..generator.rng.below(3) {
+                keys.push(keys[generator.rng.below(keys.len() as u64) as usize].clone());
+            }
             let item = |key| Item {
                 key,
                 value: (!generator.rng.chance(20)).then(|| generator.value()),

@@ -78,7 +78,10 @@ impl World {
             Event::Cut(from, to, lasts, number) if self.sim.phase == Phase::Safety => {
                 self.cut(from, to, lasts, number);
             }
-            Event::Cut(..) | Event::Backup => {}
+            Event::Held(node, ticket, request) if self.sim.phase == Phase::Safety => {
+                self.release_held(node, ticket, *request)
+            }
+            Event::Cut(..) | Event::Backup | Event::Held(..) => {}
             Event::FaultEnd(end) => self.end_fault(end),
         }
     }

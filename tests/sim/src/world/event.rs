@@ -8,6 +8,7 @@ use mks_logic::model::time::Clocks;
 use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::job::{ListJob, MoveJob, ReadJob, WriteJob};
 use mks_logic::protocol::message::{Message, WriteOutcome};
+use mks_logic::protocol::request::Request;
 use mks_logic::protocol::timing::FrameTiming;
 use std::cmp::Reverse;
 
@@ -67,6 +68,8 @@ pub(crate) enum Event {
     /// A watching client requests the changes in one partition. The event is ignored if the client has since scheduled
     /// another request for that partition.
     Poll(Ticket),
+    /// A first attempt that was held up reaches its node, unless the load phase has ended.
+    Held(NodeId, Ticket, Box<Request>),
     /// A backup begins, unless the load phase has ended.
     Backup,
     /// The running backup sends its next request for one keyspace in one partition.

@@ -18,7 +18,6 @@ impl World {
     pub(crate) fn crash(&mut self, id: NodeId, power: bool, lasts: u64) {
         self.note(|| format!("{id} dies{}", if power { " without power" } else { "" }));
         let keeps_cache = self.sim.plan.mutation == Some(Mutation::StaleMetadata);
-        let now_us = self.sim.now_us;
         let machine = self.machine(id);
         machine.dying = false;
         if machine.node.take().is_none() {
@@ -28,9 +27,9 @@ impl World {
         machine.committing = false;
         machine.wake_us = u64::MAX;
         machine.paused_until = 0;
+        machine.has_crashed = true;
         if power {
             machine.disk.lose_power();
-            machine.lost_power_us = Some(now_us);
             let fsyncs = machine.disk.fsyncs();
             // A power cut also rolls the node's cluster state back to the last fsync.
             if let Some((_, state, applied)) = machine.unsynced.iter().find(|(at, ..)| *at == fsyncs) {
@@ -118,12 +117,12 @@ impl World {
         let limits = self.sim.plan.limits.clone();
         let gossip = self.sim.plan.gossip;
         let seed = self.node_rng.draw();
-        let now_us = self.sim.now_us;
         let machine = self.machine(id);
         let boot_id = machine.boot_id;
         let scrub = std::mem::take(&mut machine.scrub);
-        let machine_age_ms = machine.lost_power_us.map_or(u64::MAX, |at| (now_us - at) / MS);
-        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, scrub, machine_age_ms }));
+        // The simulator stops no node in order.
+        let may_lack_unsynced = machine.has_crashed;
+        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, scrub, may_lack_unsynced }));
         self.note(|| format!("{id} starts as {boot_id}"));
         self.show_disk(id);
         self.publish_state(id);

@@ -15,7 +15,12 @@ use crate::plan::MS;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::event::{Input, Ticket};
+use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
+use std::ops::Range;
+
+/// The tickets of the first attempts that were held up. Nobody waits for their replies.
+const HELD_TICKETS: Range<u64> = 1 << 49..1 << 50;
 
 impl World {
     /// Passes a request to a node immediately. If the node is suspended, the request waits until the node resumes.
@@ -43,14 +48,38 @@ impl World {
                 request.reach = self.mutated_reach(node, request.reach, !writes);
                 self.may_touch(&request);
                 self.may_filter(&request);
-                self.submit(node, ticket, request);
+                let request = self.mutated_write(request);
+                if let Some(held_us) = self.clients.holds_up(ticket, &self.sim) {
+                    self.schedule(held_us, Event::Held(node, Ticket(HELD_TICKETS.start + ticket.0), Box::new(request)));
+                    self.schedule(10 * MS, Event::Client(client));
+                } else {
+                    self.submit(node, ticket, request);
+                }
             }
             None => self.schedule(10 * MS, Event::Client(client)),
         }
     }
 
+    /// Passes a first attempt that was held up to its node.
+    pub(crate) fn release_held(&mut self, node: NodeId, ticket: Ticket, mut request: Request) {
+        if self.sim.plan.mutation == Some(Mutation::LateAttemptPrompt) {
+            request.request_id = None;
+        }
+        self.submit(node, ticket, request);
+    }
+
+    /// Injects the bugs that a node could have in handling a client's write.
+    fn mutated_write(&self, mut request: Request) -> Request {
+        match (self.sim.plan.mutation, &mut request.operation) {
+            (Some(Mutation::RetryAsNewWrite), _) if request.retried => request.request_id = None,
+            (Some(Mutation::BatchReversed), Operation::Batch { items }) => items.reverse(),
+            _ => {}
+        }
+        request
+    }
+
     pub(crate) fn replied(&mut self, id: NodeId, ticket: Ticket, reply: &Reply) {
-        if is_temp_write(ticket) {
+        if is_temp_write(ticket) || HELD_TICKETS.contains(&ticket.0) {
             return;
         }
         if linearizable::TICKETS.contains(&ticket.0) {

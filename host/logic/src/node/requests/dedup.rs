@@ -22,7 +22,7 @@
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
 //! replica that does not answer. So does a member that has lost its receipts in a rebuild, and for a write without
-//! an fsync one whose machine has restarted.
+//! an fsync one whose store was not closed in order.
 //!
 //! A coordinator that lags behind the epoch log does not know all owners. So a replica that knows a later ring refuses
 //! to answer, and the check starts again once the coordinator has caught up. There is such a replica, because a new

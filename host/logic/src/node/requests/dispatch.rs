@@ -3,26 +3,24 @@
 mod routing;
 mod restore;
 mod losses;
+mod batch;
 pub(crate) mod validation;
 
 use super::dedup::{DedupResult, Retried};
 use super::plugin::PluginCall;
 use super::write::Update;
-use crate::coordinator::batch::BatchOp;
 use crate::coordinator::quorum::QuorumOptions;
-use crate::coordinator::retry::item_id;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::kind::KeyspaceKind;
 use crate::model::time::Hlc;
-use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
+use crate::node::{Client, Node, Step, Waiter};
 use crate::port::{ResolverHash, Role};
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
-use crate::protocol::operation::{Item, Operation};
+use crate::protocol::operation::Operation;
 use crate::protocol::reach::Reach;
-use crate::protocol::request::Request;
+use crate::protocol::request::{Request, Turn};
 use crate::protocol::session::SessionQuorum;
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// For the puts of a request, by their index: the validator that has accepted the value, or why none has.
@@ -110,8 +108,22 @@ impl Node {
         if let Route::Forward(place) = self.route(step, waiter, &request)? {
             return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
         }
-        let client = (waiter, deadline);
-        let request = &request;
+        if self.key_of_plain_write(&request).is_some() {
+            return self.start_plain_write(step, (waiter, deadline), request);
+        }
+        self.start_operation(step, (waiter, deadline), &request)
+    }
+
+    /// Starts a request that this node coordinates, outside linearizable keyspaces.
+    pub(super) fn start_operation(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: &Request,
+    ) -> Result<(), OpError> {
+        if let (Turn::Retry { fence }, Some(key)) = (request.turn, request.operation.key()) {
+            return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Retry { fence });
+        }
         match &request.operation {
             Operation::Put { key, value } if self.is_crdt(key) => {
                 self.start_apply(step, client, request, key, ApplyAction::Put(value.clone()))
@@ -191,58 +203,5 @@ impl Node {
         }
         let timestamp_min = self.session_timestamp(request, key);
         self.start_read(step, client, key.clone(), QuorumOptions::of(request), timestamp_min)
-    }
-
-    /// Starts each item of a batch as a request of its own, and collects their replies. An item that its validator has
-    /// not accepted fails alone.
-    fn start_batch(
-        &mut self,
-        step: &mut Step<'_>,
-        (waiter, deadline): Client,
-        batch: &Request,
-        items: &[Item],
-        mut verdicts: Verdicts,
-    ) {
-        let left_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
-        let deadline_ms = Some(left_ms);
-        let item_deadline = deadline.min(step.now.mono_us + left_ms * 1_000);
-        let tag = self.next_tag();
-        let kind = OpKind::Batch(BatchOp::new(items.len(), batch.request_id));
-        self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind });
-        for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
-            let operation = match value {
-                Some(value) => Operation::Put { key, value },
-                None => Operation::Delete { key },
-            };
-            // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
-            let request_id = batch.request_id.map(|id| item_id(id, u64::from(item)));
-            let expires_ms = expires_ms.or(batch.expires_ms);
-            let session = batch.session.clone();
-            let mut request = Request {
-                operation,
-                deadline_ms,
-                request_id,
-                context,
-                expires_ms,
-                session,
-                condition,
-                question: None,
-                validated_by: None,
-                filter: None,
-                ..*batch
-            };
-            let waiter = Waiter::Item { batch: tag, item };
-            self.relate_to_attempts(waiter, &mut request);
-            let started = match verdicts.remove(&item).transpose() {
-                Ok(validator) => {
-                    let request = Request { validated_by: validator.map(Box::new), ..request };
-                    self.start_request(step, (waiter, item_deadline), request)
-                }
-                Err(error) => self.refuse_value(step, waiter, &request, error),
-            };
-            if let Err(error) = started {
-                self.reply(step, waiter, Err(error));
-            }
-        }
     }
 }

@@ -31,7 +31,7 @@ impl Node {
         let owners = self.view.owners(place, request.reach).read;
         let to = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
         let to = to.ok_or_else(|| self.no_coordinator(&request, place))?;
-        if let Some(id) = request.request_id {
+        if let Some(id) = request.request_id.filter(|_| request.is_remembered() || self.is_causal_write(&request)) {
             self.attempts.forwarded(id, to);
         }
         tried.insert(to);
@@ -128,7 +128,8 @@ impl Node {
         let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
             return impossible();
         };
-        if (request.operation.reads() || self.has_receipts(request)) && tried.len() < FORWARD_ATTEMPTS_MAX {
+        let may_repeat = request.operation.reads() || self.has_receipts(request) || self.has_fence(step, request);
+        if may_repeat && tried.len() < FORWARD_ATTEMPTS_MAX {
             self.forward_to_next(step, tag, None);
         } else {
             self.finish(step, tag, Err(self.unknown_outcome(request)));

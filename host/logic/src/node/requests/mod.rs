@@ -6,6 +6,7 @@ mod attempts;
 pub(crate) mod linger;
 pub(crate) mod read_repair;
 pub(crate) mod dedup;
+pub(super) mod plain;
 pub(crate) mod write;
 pub(crate) mod read;
 pub(crate) mod plugin;

@@ -34,7 +34,7 @@ impl Node {
                 Some(OpKind::Dedup(_)) => self.send_claim(step, tag),
                 Some(OpKind::Peek(_)) => self.send_peek(step, tag, Some(peer)),
                 Some(OpKind::Batch(_) | OpKind::Plugin(_) | OpKind::Watch(_) | OpKind::Queued(_) | OpKind::Pack(_))
-                | Some(OpKind::Validation(_))
+                | Some(OpKind::Validation(_) | OpKind::Held(_))
                 | None => {}
             }
         }
@@ -76,6 +76,7 @@ impl Node {
             Some(OpKind::Read(op)) => op.timed_out(),
             Some(OpKind::List(op)) => op.timed_out(),
             Some(OpKind::Dedup(op)) => self.dedup_timed_out(op),
+            Some(OpKind::Held(held)) => held.timed_out(self),
             Some(OpKind::Pack(op)) => self.pack_timed_out(op),
             Some(OpKind::Peek(peek)) => peek.votes.timed_out(false),
             Some(OpKind::Queued(_)) => {
@@ -105,6 +106,7 @@ impl Node {
             OpKind::Read(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_behind(),
             OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_paused(),
             OpKind::Dedup(op) => op.is_hopeless(&self.view, now_us),
+            OpKind::Held(held) => held.awaited().is_some_and(|owners| self.view.are_away(now_us, owners)),
             _ => false,
         };
         if is_hopeless && !self.ops.awaiting_epoch.contains_key(&tag) && !self.waits_for_quorum(op.waiter) {
@@ -132,6 +134,7 @@ impl Node {
                     self.call_fallbacks(step, tag);
                 }
                 Some(OpKind::Dedup(_)) => self.send_claim(step, tag),
+                Some(OpKind::Held(_)) => self.advance_held(step, tag),
                 Some(OpKind::Peek(_)) => self.advance_peek(step, tag, true),
                 Some(OpKind::Pack(_)) => self.advance_pack(step, tag),
                 // Only the forwarded requests of linearizable keyspaces have a timer.
@@ -167,13 +170,7 @@ impl Node {
         match waiter {
             Waiter::Client(ticket) => step.out.push(Effect::Reply { ticket, reply }),
             Waiter::Peer { node, tag } => self.send(step, node, Message::Forwarded { tag, reply }),
-            Waiter::Item { batch, item } => {
-                let Some(Op { kind: OpKind::Batch(op), .. }) = self.ops.get_mut(&batch) else { return };
-                if let Some(reply) = op.replied(item, reply) {
-                    self.timed_out_batches.note(op, &reply);
-                    self.finish(step, batch, reply);
-                }
-            }
+            Waiter::Item { batch, item } => self.item_replied(step, batch, item, reply),
             Waiter::Plugin(tag) => self.on_plugin_read(step, tag, reply),
             Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
             Waiter::Pack { page, record } => self.on_record_confirmed(step, page, record, reply),

@@ -1,5 +1,6 @@
 //! Coordinates requests that need the keyspace's plugin: CRDT operations, CRDT queries (views), and reads whose
-//! siblings a resolver merges. Touches and puts that keep a lifetime share their first step.
+//! siblings a resolver merges. Touches, puts that keep a lifetime, and retries in plain keyspaces share
+//! their first step.
 //!
 //! Each request starts with a read of R owners. So removing an element from a set works whichever node added it. A CRDT
 //! operation also merges in the local record, which has all operations that this node applied earlier.
@@ -11,10 +12,12 @@
 //! merges at write, a timeout or an overload is always an error, because a retry may succeed.
 
 mod lifetimes;
+mod retries;
 
 use super::dedup::{DedupResult, Retried};
 use super::write::{ApplyInput, Update};
 use crate::cluster::Keyspace;
+use crate::coordinator::get::Shown;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
@@ -68,6 +71,8 @@ pub(crate) enum PluginCall {
     Touch,
     /// No call: this value is put with the expiry that was read.
     KeepTtl(Bytes),
+    /// No call: the read decides what the retry of a write in a plain keyspace does.
+    Retry { fence: Hlc },
 }
 
 /// The running plugin call that a client's read waits for.
@@ -120,14 +125,24 @@ impl Node {
         let (quorum, timestamp_min) = match call {
             PluginCall::Merge | PluginCall::View(_) | PluginCall::Get => (QuorumOptions::of(&request), Hlc::ZERO),
             PluginCall::Apply(..) | PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
+            PluginCall::Retry { .. } => {
+                // The read must meet every write that the owners of a first attempt would have met.
+                let (options, timestamp_min) = self.read_in_session(&request, &key);
+                let overlapping = (keyspace.r + keyspace.w <= keyspace.n).then_some(keyspace.w);
+                (QuorumOptions { quorum: options.quorum.max(overlapping), ..options }, timestamp_min)
+            }
         };
         let is_linearizable = self.linearizable_key(&request).is_some();
-        let merges = matches!(call, PluginCall::Merge);
+        let shown = match call {
+            PluginCall::Merge => Shown::Rivals,
+            PluginCall::Retry { .. } => Shown::Stored,
+            _ => Shown::Values,
+        };
         let read = self
             .read_op(step.now.mono_us, key.clone(), quorum)?
             .began((step.now.mono_us, self.view.state.epoch))
             .at_least(timestamp_min)
-            .with_deletes(merges);
+            .showing(shown);
         let tag = self.next_tag();
         let bytes = request.bytes();
         let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.view.state.epoch };
@@ -172,6 +187,7 @@ impl Node {
             PluginCall::Merge => self.start_merge(step, tag, Rivals { versions, context, latest }),
             PluginCall::Touch => self.touch(step, tag, versions, latest),
             PluginCall::KeepTtl(value) => self.put_keeping_ttl(step, tag, &versions, value.clone()),
+            PluginCall::Retry { fence } => self.retry_after_read(step, tag, *fence, versions),
             PluginCall::Apply(action, dedup) => {
                 let context = context.unwrap_or_default();
                 let input = ApplyInput { versions, context, began: op.began };

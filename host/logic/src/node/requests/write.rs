@@ -29,7 +29,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
-use crate::protocol::request::Request;
+use crate::protocol::request::{Request, Turn};
 use crate::protocol::write::{Write, WriteOrigin};
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -153,6 +153,15 @@ impl Node {
         dedup: Option<DedupResult>,
     ) -> Result<(), OpError> {
         let now = self.check_coordinates(step.now)?;
+        let fence = match request.turn {
+            // A claim or a read has taken so long that a retry may have gone ahead.
+            Turn::First { until_ms, .. } if now.unix_ms() > until_ms => {
+                let retry = Request { retried: true, may_be_first: false, ..request.clone() };
+                return self.start_plain_write(step, (waiter, deadline), retry);
+            }
+            Turn::First { above, .. } => Some(above),
+            Turn::Free | Turn::Retry { .. } => None,
+        };
         let keyspace = self.view.keyspace(key.keyspace)?;
         let policy = keyspace.policy();
         let durability = request.durability.unwrap_or(keyspace.durability);
@@ -174,18 +183,20 @@ impl Node {
         let of_session = request.session.as_ref().and_then(|session| session.latest(key));
         let of_states = apply.iter().flat_map(|apply| &apply.seen).map(|state| state.written).max();
         let mut version =
-            self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
+            self.new_version(step, value, expires_ms, policy, of_session.max(of_states).max(fence).unwrap_or_default());
         let restored_dot = if policy.kind.has_contexts() { request.restored_dot() } else { None };
         version.dot = restored_dot.unwrap_or(version.dot);
         let (origin, restores) = (WriteOrigin::Client, request.origin.restores());
         let write = Write { key: key.clone(), version, superseded, origin, durability, receipt, restores };
         let mut op = Box::new(WriteOp::new(write, request, replicas, policy));
-        if let Some(after) = request.backdated_after {
-            self.backdate(&mut op, after)?;
-        }
-        if let Some(original) = original {
-            let at = self.timestamp(step.now, original.touched_at().unwrap_or_default());
-            op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
+        match (original, request.backdated_after) {
+            (Some(original), after) => {
+                let above = original.touched_at().max(fence).unwrap_or_default();
+                let at = after.map_or_else(|| self.timestamp(step.now, above), Hlc::next);
+                op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
+            }
+            (None, Some(after)) => self.backdate(&mut op, after)?,
+            (None, None) => {}
         }
         op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
         op.claim = dedup.as_ref().map_or(Hlc::ZERO, |dedup| dedup.claim);
@@ -195,12 +206,31 @@ impl Node {
         {
             self.continue_stored(step.now, &mut op, stored)?;
         }
-        // The request id is marked only after all checks have passed. A backdated or restored version needs none: each
-        // attempt writes the same.
-        let request_id =
-            if request.backdated_after.is_none() && restored_dot.is_none() { request.request_id } else { None };
+        self.run_write(step, (waiter, deadline), request, op, (write_hash, dedup))
+    }
+
+    /// Runs a write that has passed all checks, unless this node knows an earlier attempt that makes it needless.
+    fn run_write(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        request: &Request,
+        mut op: Box<WriteOp>,
+        (write_hash, dedup): (u64, Option<DedupResult>),
+    ) -> Result<(), OpError> {
+        let is_causal = op.policy.kind.is_causal();
+        // Each attempt of a backdated or restored version writes the same.
+        let is_fixed = request.backdated_after.is_some() || is_causal && request.restored_dot().is_some();
+        let request_id = request.request_id.filter(|_| !is_fixed && (is_causal || request.is_remembered()));
+        let is_applied = dedup.as_ref().is_some_and(|dedup| dedup.known.is_some());
         match request_id.map_or(Seen::New, |id| self.attempts.begin(id, write_hash, dedup.is_some())) {
-            Seen::Again(earlier) if known.is_none() => self.continue_attempt(step.now, &mut op, earlier),
+            Seen::Again(earlier) if is_causal && !is_applied => self.continue_attempt(step.now, &mut op, earlier),
+            // That attempt has ended while this one waited for its read.
+            Seen::Again(earlier) if !is_causal => {
+                let unknown = Err(op.timed_out());
+                request_id.into_iter().for_each(|id| self.attempts.end(id, earlier, &unknown));
+                return unknown.map(drop);
+            }
             Seen::New | Seen::Again(_) => {}
             Seen::Done(reply) => {
                 self.reply(step, waiter, reply);
@@ -445,8 +475,10 @@ impl Node {
     /// and a new dot would bring the value back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        if op.write.version.is_backdated() {
-            // With a later timestamp, it could replace a client's write.
+        let is_in_time = |until_ms| self.view.check_clock(step.now).is_ok_and(|now| now.unix_ms() <= until_ms);
+        let keeps_timestamp = op.write.version.is_touched();
+        if op.write.version.is_backdated() || !keeps_timestamp && !op.until_ms.is_none_or(is_in_time) {
+            // With a later timestamp, it could replace a write that has followed a restore or a retry.
             return self.finish(step, tag, Err(op.timed_out()));
         }
         let replicas = self.replica_set(step.now.mono_us, &op.write.key, op.sloppy, op.options);
@@ -470,7 +502,7 @@ impl Node {
         if op.write.is_repeat() {
             op.write.origin = WriteOrigin::Repeat { epoch: self.view.state.epoch };
             op.restart(op.write.version.clone(), replicas);
-        } else if op.write.version.is_touched() {
+        } else if keeps_timestamp {
             // With a later timestamp, a touch could bring back a replaced value.
             op.restart(op.write.version.clone().resent_in(&op.write.key, self.view.state.epoch), replicas);
         } else {

@@ -32,6 +32,11 @@ impl ClockReading {
         Self { mono_us, wall_ms }
     }
 
+    /// How long ago a peer has read its clocks, in milliseconds. That includes the offset between the wall clocks.
+    pub(crate) const fn since(self, peer: Clocks) -> u64 {
+        self.wall_ms.saturating_sub(peer.wall_ms)
+    }
+
     const fn unchecked(self) -> Now {
         Now { mono_us: self.mono_us, wall_ms: self.wall_ms }
     }

@@ -207,7 +207,7 @@ fn an_answer_to_the_previous_process_is_ignored() {
         gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
         scrub: StoredScrub::default(),
-        machine_age_ms: u64::MAX,
+        may_lack_unsynced: false,
     });
     after.set_state(&state);
     for peer in [N2, N3] {

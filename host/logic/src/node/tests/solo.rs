@@ -53,7 +53,7 @@ impl Solo {
             gossip,
             seed: 1,
             scrub: StoredScrub::default(),
-            machine_age_ms: u64::MAX,
+            may_lack_unsynced: false,
         });
         Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }
     }

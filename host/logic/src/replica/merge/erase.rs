@@ -66,7 +66,7 @@ impl WorkingCopy {
             let known = earlier.max(KnownDelete::of(version));
             if version.is_tombstone() {
                 let has_lost = self.live.iter().any(|other| !other.row.tombstone && other.row.written <= *written);
-                if origin.is_tentative() && self.has_verdict && has_lost {
+                if origin.is_new() && self.has_verdict && has_lost {
                     outcomes[i] = WriteOutcome::Overruled;
                 }
             } else if known.at > Hlc::ZERO {

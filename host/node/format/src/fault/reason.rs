@@ -148,6 +148,9 @@ reasons! {
     /// The node refuses writes, because its clock differs too much from the clocks of the other nodes.
     ClockOff = "CLOCK_OFF", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "Correct the clock of the node (NTP).", from(OpError::ClockOff { .. });
+    /// The time in the request id of a write is too far from the clock of the node.
+    ClientClock = "CLIENT_CLOCK", FailedPrecondition, BAD_REQUEST, No,
+        "Correct the clock of the client (NTP), and write with a new request id.", from(OpError::ClientClock { .. });
     /// The causal context belongs to another key or cluster, or the keyspace does not use contexts.
     BadContext = "BAD_CONTEXT", InvalidArgument, BAD_REQUEST, No,
         "Send the context from a read of the same key, or send no context.";
@@ -173,9 +176,9 @@ reasons! {
     ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
         "The error contains the current value and revision. Use them to decide whether to write again.",
         from(OpError::ConditionFailed { .. });
-    /// The write was retried so late that the owners no longer know whether an earlier attempt was applied.
+    /// The owners can't tell whether an earlier attempt was applied, because the retry is late or the key has changed.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Aborted, CONFLICT, No,
-        "Read the key, then write with a new request id if needed.", from(OpError::Forgotten);
+        "Read the key, then write with a new request id if needed.", from(OpError::Forgotten | OpError::Overtaken);
     /// The data type of the keyspace rejected the operation or the query.
     OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
         "Correct the request as the message describes.", from(OpError::Type { error: TypeError::Refused(_) });

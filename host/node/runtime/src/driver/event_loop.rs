@@ -10,6 +10,7 @@
 
 use crate::driver::disk::{Disk, SharedDigests};
 use crate::driver::event::{Event, PeerFrame};
+use crate::driver::pauses::Pauses;
 use crate::driver::peer::{Link, LinkParts};
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::observe::metrics::Metrics;
@@ -153,6 +154,7 @@ struct EventLoop {
     last_scrub_stats: ScrubStats,
     change: Option<ChangeView>,
     speed: SpeedMonitor,
+    pauses: Pauses,
     /// Why the event loop must exit after the current iteration. `None` while the loop should keep running.
     exit: Option<ExitReason>,
     traced: Option<Steps>,
@@ -182,6 +184,7 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
         last_scrub_stats: ScrubStats::default(),
         change: None,
         speed: SpeedMonitor::default(),
+        pauses: Pauses::default(),
         exit: None,
         gathered_nothing: 0,
         traced: parts.tracer.clone().map(Steps::new),
@@ -238,7 +241,12 @@ impl EventLoop {
                 }
                 () = self.addresses.update() => {}
                 () = wake.as_mut() => self.step(Input::Tick),
+                held = self.pauses.release() => {
+                    let now = self.parts.links.clock.now();
+                    held.into_iter().for_each(|call| self.call(now, call));
+                }
                 due = view.tick() => {
+                    self.pauses.observe(self.parts.links.clock.now().mono_us);
                     if let Some(rates) = self.parts.lifecycle.new_rates.swap(None) {
                         self.step(Input::Rates(*rates));
                     }
@@ -340,7 +348,8 @@ impl EventLoop {
         }
     }
 
-    fn call(&mut self, now: Now, Call { request, waiter, trace }: Call) {
+    fn call(&mut self, now: Now, call: Call) {
+        let Some(Call { request, waiter, trace }) = self.pauses.admit(now.mono_us, call) else { return };
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let kind = request.operation.is_measured().then(|| request.operation.kind());

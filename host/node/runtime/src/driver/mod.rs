@@ -3,4 +3,5 @@
 pub mod event;
 pub mod peer;
 pub mod disk;
+mod pauses;
 pub mod event_loop;

@@ -8,17 +8,20 @@
 //! saves that number in a separate file, `floor`. At startup, every table must have a beacon with at least the saved
 //! number. Otherwise the store reports corruption. Beacons go with writes, and the store adds one after its last write.
 //!
-//! A store that closes in order repeats the number in the file's second half. A start erases that.
+//! A store that closes in order repeats the number in the file. A start erases that. If the store
+//! was opened after a crash only a few minutes before, it adds the number a third time: nodes must still reckon with the
+//! writes that the crash may have lost.
 
 use super::KEYS_END;
 use bytes::Bytes;
+use mks_logic::index::receipt::KEPT_MS;
 use mks_logic::port::{Change, Read, StoreError, Table};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Interval between beacons, the marker records that detect lost writes. The loss of writes that are newer than the
@@ -37,6 +40,8 @@ pub(crate) struct Beacons {
     /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
     synced: AtomicU64,
     synced_before_crash: Option<SystemTime>,
+    /// When the store was opened, if it may lack recent writes that were not synced.
+    lacking_since: Option<Instant>,
 }
 
 impl Beacons {
@@ -46,15 +51,21 @@ impl Beacons {
     /// Opens the file that records how far the store was synced, which startup uses to detect lost writes. A missing or
     /// torn file counts as 0, which disables that check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let is_new = !path.try_exists()?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let (synced, closed) = (read_entry(&file, 0)?, read_entry(&file, ENTRY_BYTES as u64)?);
         let modified = if synced.is_some() { file.metadata()?.modified()? } else { SystemTime::UNIX_EPOCH };
         let synced = synced.unwrap_or(0);
         let synced_before_crash = (closed != Some(synced)).then_some(modified);
+        let has_crashed_recently = read_entry(&file, 2 * ENTRY_BYTES as u64)?.is_some();
+        let lacking_since = (!is_new && closed != Some(synced) || has_crashed_recently).then(Instant::now);
         if closed.is_some() {
+            // After a power cut, the file must not say that the store was closed in order.
             file.set_len(ENTRY_BYTES as u64)?;
+            file.sync_all()?;
         }
-        Ok(Self { file, written: AtomicU64::new(synced), synced: AtomicU64::new(synced), synced_before_crash })
+        let (written, synced) = (AtomicU64::new(synced), AtomicU64::new(synced));
+        Ok(Self { file, written, synced, synced_before_crash, lacking_since })
     }
 
     /// When the last process of this store has last synced a beacon. `None` if it has closed the store in order.
@@ -62,9 +73,16 @@ impl Beacons {
         self.synced_before_crash
     }
 
-    /// Records that all writes are durable, and that no more follow. Without that, the next start is only slower.
+    /// See [`mks_logic::port::StoreStats::may_lack_unsynced`].
+    pub(crate) const fn may_lack_unsynced(&self) -> bool {
+        self.lacking_since.is_some()
+    }
+
+    /// Records that all writes are durable, and that no more follow. Without that, the next start assumes a crash.
     pub(crate) fn mark_closed(&self) {
-        drop(self.file.write_all_at(&encode(self.synced.load(Ordering::Acquire)), ENTRY_BYTES as u64));
+        let has_crashed_recently = self.lacking_since.is_some_and(|since| since.elapsed().as_millis() < KEPT_MS.into());
+        let entries = encode(self.synced.load(Ordering::Acquire)).repeat(1 + usize::from(has_crashed_recently));
+        drop(self.file.write_all_at(&entries, ENTRY_BYTES as u64));
     }
 
     /// Detects lost writes: every table must contain the last synced marker record (beacon) or a newer one.

@@ -10,6 +10,8 @@ pub(super) mod linearizable;
 pub(super) mod sessions;
 pub(super) mod timestamps;
 pub(super) mod order;
+pub(super) mod once;
+pub(super) mod batches;
 pub(super) mod expiry;
 pub(super) mod phantoms;
 pub(crate) mod ranges;

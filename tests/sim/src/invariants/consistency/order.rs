@@ -1,9 +1,9 @@
 //! Checks that a write keeps its timestamp once the coordinator knows that a majority of the replicas have stored it.
-//! Otherwise a retry with a higher timestamp could replace a newer value.
+//! Otherwise a higher timestamp could replace a newer value.
 //!
 //! The check skips:
 //! - Causal keyspaces, where timestamps do not order writes.
-//! - Touches, which repeat the value of another write.
+//! - Touches and retries, which get no new timestamp.
 //! - Writes during a move of their partition or an epoch change, which are resent with a new timestamp.
 
 use crate::clients::number;
@@ -66,7 +66,7 @@ impl Order {
         let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
             return Ok(());
         };
-        if version.is_touched() {
+        if version.is_touched() || version.is_backdated() {
             return Ok(());
         }
         let write = (node, sim.machine(node).boot_id, at, number(value));

@@ -7,7 +7,7 @@
 
 use crate::excuse::Excuse;
 use crate::fault::Fault;
-use crate::history::ALL_REGIONS;
+use crate::history::{ALL_REGIONS, Action};
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
@@ -88,7 +88,10 @@ impl Invariant for Timestamps {
             // Only its coordinator's region orders a write for all regions.
             let orders = |home: RegionId| sim.binds(home, event.home) && [event.home, ALL_REGIONS].contains(&home);
             let binding = by_home.iter().filter(|(home, _)| orders(**home));
-            if let Some((_, above)) = binding.filter_map(|(_, acked)| before(acked)).find(|(_, above)| above >= written)
+            // The retry of a delete that finds a tombstone stores that again, which orders it just as well.
+            let may_repeat = event.action == Action::Write(None) && replied.pending.is_some_and(|p| p.request.retried);
+            let is_behind = |above: &Hlc| above > written || above == written && !may_repeat;
+            if let Some((_, above)) = binding.filter_map(|(_, acked)| before(acked)).find(|(_, above)| is_behind(above))
             {
                 let key = &sim.keys[*key];
                 return Err(format!("{key:?}: {written:?} is acknowledged, {above:?} was before it began"));

@@ -154,7 +154,11 @@ impl TargetCluster {
                 _ => self.pause(|| format!("{request:?} gets {reply:?}"))?,
             }
             // A dead owner can never say whether it has applied an operation, so only a new request id gets through.
-            if matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))) {
+            // Nor can the retry of a plain write get through once its key has changed, or tombstone GC has passed it.
+            if matches!(
+                reply,
+                Some(Err(OpError::EarlierAttempt { .. } | OpError::Overtaken | OpError::ClientClock { .. }))
+            ) {
                 request.request_id = None;
             }
             // While timestamps are ahead of the clocks, no trail can prove that a retry is not among the purged writes.

@@ -2,11 +2,12 @@
 
 use crate::cluster::{RingDigest, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
-use crate::model::id::{Epoch, Incarnation, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::model::time::{Hlc, MonoUs};
 use crate::node::{Node, Step};
 use crate::protocol::message::WriteOutcome;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::sync::Arc;
 
 /// If two timer ticks are further apart than this limit, the process was paused. The limit is shorter than the time
 /// that gossip takes to declare a node dead.
@@ -49,14 +50,14 @@ pub(crate) struct Claims {
     linked: MonoUs,
     /// Set if this node may have lost receipts that retries still need: when this process began to store them.
     receipts_since: Option<MonoUs>,
-    /// When this process has started, and for how many milliseconds its machine had been running then.
-    machine_age: (MonoUs, u64),
+    /// Whether the store may lack receipts that an earlier process had not synced.
+    may_lack_unsynced: bool,
 }
 
 impl Claims {
     /// Creates an empty table that tracks the latest attempt of up to `max` retried writes. A `max` of zero is
     /// treated as one.
-    pub(crate) fn new(max: usize, machine_age_ms: u64) -> Self {
+    pub(crate) fn new(max: usize, may_lack_unsynced: bool) -> Self {
         let latest = BTreeMap::new();
         let order = VecDeque::new();
         let absent = BTreeMap::new();
@@ -71,7 +72,7 @@ impl Claims {
             dedup_until: 0,
             linked: 0,
             receipts_since: None,
-            machine_age: (0, machine_age_ms),
+            may_lack_unsynced,
         }
     }
 
@@ -102,7 +103,7 @@ impl Claims {
 
 impl Node {
     /// Tracks member removals and ring changes. A former owner may have applied an operation that a client now retries.
-    pub(crate) fn dedup_on_state_change(&mut self, step: &Step<'_>, before: &State) {
+    pub(crate) fn dedup_on_state_change(&mut self, step: &Step<'_>, before: &Arc<State>) {
         // Remember removed members, which may have applied an operation that a client will retry. At startup, skip
         // those that left before the deduplication window (`KEPT_MS`).
         let starts = before.cluster == 0;
@@ -112,9 +113,6 @@ impl Node {
         let gone = self.view.state.removed.keys().filter(|node| !before.removed.contains_key(node));
         for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.absent.entry(*node).or_insert(now.mono_us);
-        }
-        if starts {
-            self.claims.machine_age.0 = now.mono_us;
         }
         if starts && let Some(rebuild) = self.view.state.rebuilds.latest.get(&self.view.me) {
             let is_recent = !rebuild.waits.is_empty() || now_ms.abs_diff(rebuild.receipts_lost_ms) <= 2 * KEPT_MS;
@@ -126,6 +124,7 @@ impl Node {
         let has_skipped_ring = changes > before.changes + 1;
         if self.claims.ring.digest != digest || has_skipped_ring {
             self.claims.ring = CurrentRing { digest, since_us: now.mono_us, first_epoch: epoch };
+            self.grants.note_former_ring(before, now.mono_us);
         }
     }
 
@@ -155,9 +154,13 @@ impl Node {
 
     /// Whether a process pause or a lost connection may have made this node look dead to its peers since `begun`.
     pub(super) fn may_have_seemed_dead(&self, step: &Step<'_>, begun: MonoUs) -> bool {
-        let Claims { last_tick, dedup_until, linked, .. } = self.claims;
-        let resumes = last_tick != 0 && step.now.mono_us > last_tick + PAUSE_US;
-        resumes || step.now.mono_us < dedup_until || begun < linked
+        self.was_just_paused(step) || begun < self.claims.linked
+    }
+
+    /// Whether requests may have waited for this process in the buffers of its sockets.
+    pub(crate) fn was_just_paused(&self, step: &Step<'_>) -> bool {
+        let Claims { last_tick, dedup_until, .. } = self.claims;
+        last_tick != 0 && step.now.mono_us > last_tick + PAUSE_US || step.now.mono_us < dedup_until
     }
 
     /// Limits the store's answer that it has no receipt to the time since this node may have lost receipts.
@@ -167,10 +170,10 @@ impl Node {
         if !matches!(outcome, WriteOutcome::DedupAnswer(None)) {
             return outcome;
         }
-        let Claims { receipts_since, machine_age: (started, age_ms), .. } = self.claims;
-        let may_have_lost_power = self.view.incarnation != Incarnation(1);
-        let machine_age_ms = may_have_lost_power.then(|| age_ms.saturating_add((now - started) / 1_000));
-        match (receipts_since.map(|since| (now - since) / 1_000), machine_age_ms) {
+        let Claims { receipts_since, may_lack_unsynced, .. } = self.claims;
+        let unsynced_since = may_lack_unsynced.then(|| self.view.started_us.unwrap_or(now));
+        let age_ms = |since: MonoUs| (now - since) / 1_000;
+        match (receipts_since.map(age_ms), unsynced_since.map(age_ms)) {
             (Some(known_ms @ ..KEPT_MS), _) => WriteOutcome::DedupUnknown { known_ms, has_synced: false },
             (_, Some(known_ms @ ..KEPT_MS)) => WriteOutcome::DedupUnknown { known_ms, has_synced: true },
             _ => outcome,

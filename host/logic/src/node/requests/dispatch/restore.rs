@@ -58,6 +58,7 @@ impl OpKind {
             Self::Write { op, .. } => Some(&op.write.key),
             Self::Read(op) => Some(&op.key),
             Self::Dedup(op) => Some(&op.key),
+            Self::Held(held) => Some(&held.key),
             Self::Peek(peek) => Some(&peek.key),
             Self::Queued(queued) => Some(&queued.key),
             // These wait for one of the operations above, or for another node.

@@ -53,6 +53,10 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = self.view.keyspace(key.keyspace)?.policy().kind.is_causal();
         let place = self.view.place_of(key);
+        // The owner that has got the first attempt may hang, and no other one knows more than this node.
+        if request.retried && !request.may_be_first && !self.passes_writes_on() && self.has_fence(step, request) {
+            return Ok(self.route_read(request, place, is_forwarded));
+        }
         let is_owner = self.owns(request, place);
         let last = self.attempts.last(request.request_id);
         let owners = || self.view.owners(place, request.reach).all();

@@ -1,4 +1,4 @@
-//! Lets the retry of a write send the version of its earlier attempt.
+//! Lets the retry of a write in a causal keyspace send the version of its earlier attempt.
 
 use crate::coordinator::put::WriteOp;
 use crate::coordinator::retry::WriteIdentity;
@@ -19,27 +19,24 @@ impl Node {
     /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
     /// so that the write takes effect only once.
     pub(super) fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
-        let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
+        let WriteIdentity { dot, written, epoch, expires_ms, skipped } = earlier;
         if op.policy.kind.has_data_type() {
             if dot.counter != 0
                 && let Some(apply) = &mut op.apply
             {
                 apply.action = ApplyAction::Rewrite(dot);
             }
-        } else if op.write.version.is_touched() {
-            // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
-        } else if op.policy.kind.is_causal() && op.write.superseded.covers(dot) {
+        } else if op.write.superseded.covers(dot) {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
             // earlier dot.
         } else if self.can_write_in(epoch) {
-            op.resume(Version { dot, written, epoch, expires_ms, ..op.write.version.clone() }, ordered);
+            op.resume(Version { dot, written, epoch, expires_ms, ..op.write.version.clone() }, false);
             op.supersede_skipped(skipped);
         } else {
             // The first attempt's epoch is over. So write a new version, with a later timestamp that wins over the
             // first attempt.
             let written = self.timestamp(now, written);
-            let dot = if op.policy.kind.is_causal() { dot } else { op.write.version.dot };
             op.resume(Version { dot, written, ..op.write.version.clone() }, false);
             op.supersede_skipped(skipped);
         }

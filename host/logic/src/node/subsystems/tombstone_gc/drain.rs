@@ -23,8 +23,8 @@ fn oldest_epoch(op: &Op) -> Option<Epoch> {
         OpKind::Plugin(op) => op.write_began(),
         OpKind::Dedup(op) => Some(op.began),
         OpKind::Read(_) | OpKind::List(_) | OpKind::Watch(_) | OpKind::Batch(_) | OpKind::Forward { .. } => None,
-        // A put gets its epoch only after its validation.
-        OpKind::Pack(_) | OpKind::Validation(_) => None,
+        // A put gets its epoch only after its validation, and when its turn has come.
+        OpKind::Pack(_) | OpKind::Validation(_) | OpKind::Held(_) => None,
         // A Paxos round never carries a version into a later epoch, and owners refuse the rounds of old epochs.
         OpKind::Peek(_) | OpKind::Queued(_) => None,
     }

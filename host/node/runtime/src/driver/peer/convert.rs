@@ -12,7 +12,7 @@ use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
 use mks_logic::model::erasure::KnownDelete;
-use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -38,6 +38,11 @@ pub fn to_wire(message: Message) -> PeerMessage {
             let epoch = epoch.unwrap_or_default().0;
             (tag, Body::Read(wire::Read { key, epoch, record: false, ring_digest: 0, receipt, claim }))
         }
+        Message::Claim { tag, id, is_timed, keyspace, partition } => {
+            let (request_id, partition) = (Bytes::copy_from_slice(&id.to_be_bytes()), partition.0.into());
+            (tag, Body::Claim(wire::Claim { request_id, timed: is_timed, keyspace: keyspace.0, partition }))
+        }
+        Message::Claimed { tag, taken_ms } => (tag, Body::Claimed(wire::Claimed { taken_ms })),
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
             let record = Record::of(version).with_superseded(&superseded).encode();
             let sync = durability == Durability::Sync;
@@ -122,6 +127,8 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let ring_digest = RingDigest(keep.ring_digest);
             Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
+        Body::Claim(claim) => claim_from_wire(tag, &claim),
+        Body::Claimed(claimed) => Ok(Message::Claimed { tag, taken_ms: claimed.taken_ms }),
         Body::Written(written) => Ok(Message::Written { tag, outcome: written_from_wire(written)? }),
         Body::Read(read) if read.receipt.is_some() => {
             let id = ReceiptId(read.receipt.unwrap_or_default());
@@ -192,6 +199,12 @@ fn outcome_to_wire(outcome: WriteOutcome) -> wire::Written {
     let (cutoff, old_delete) = if delete.erases { (delete.at.0, 0) } else { (0, delete.at.0) };
     let overruled = outcome == WriteOutcome::Overruled;
     wire::Written { outcome: Some(written_to_wire(outcome)), cutoff, overruled, old_delete }
+}
+
+fn claim_from_wire(tag: Tag, claim: &wire::Claim) -> Result<Message, Malformed> {
+    let id = claim.request_id[..].try_into().map(u128::from_be_bytes).map_err(|_| Malformed("a damaged request id"))?;
+    let partition = claim.partition.try_into().map(PartitionId).map_err(|_| Malformed("no such partition"))?;
+    Ok(Message::Claim { tag, id, is_timed: claim.timed, keyspace: KeyspaceId(claim.keyspace), partition })
 }
 
 fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
@@ -307,10 +320,13 @@ mod tests {
     use mks_logic::protocol::operation::Operation;
     use mks_logic::protocol::request::Request;
 
-    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 4] {
+    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 7] {
         let known = (version.dot, Record::of(version.clone()));
         [
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: None },
+            Message::Claim { tag, id: 7 << 76, is_timed: true, keyspace: KeyspaceId(2), partition: PartitionId(3) },
+            Message::Claimed { tag, taken_ms: Some(0) },
+            Message::Claimed { tag, taken_ms: None },
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: Some(Epoch(3)) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(None) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(Some(known)) },

@@ -18,7 +18,7 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
 use mks_logic::protocol::reach::Reach;
-use mks_logic::protocol::request::{Origin, Request};
+use mks_logic::protocol::request::{Origin, Request, Turn};
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
@@ -80,6 +80,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         sloppy: request.sloppy,
         node_confirms: request.node_confirms.map(u32::from),
         retried: request.retried,
+        may_be_first: request.may_be_first,
+        last_seen: request.last_seen.map(|seen| seen.0),
         first_arrived_ms: request.first_arrived_ms,
         restores: request.origin == Origin::Restore,
         undoes: request.origin == Origin::Undo,
@@ -153,6 +155,9 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         sloppy: wire.sloppy,
         node_confirms: wire.node_confirms.map(owner_count).transpose()?,
         retried: wire.retried,
+        may_be_first: wire.may_be_first,
+        last_seen: wire.last_seen.map(Hlc),
+        turn: Turn::Free,
         first_arrived_ms: wire.first_arrived_ms,
         origin: match (wire.restores, wire.undoes) {
             (true, _) => Origin::Restore,

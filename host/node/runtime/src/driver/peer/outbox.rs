@@ -80,6 +80,8 @@ pub(super) fn message_bytes(message: &Message) -> usize {
         }
         Message::Listed { outcome: PageOutcome::Page(page), .. } => page.bytes(),
         Message::Dedup { .. }
+        | Message::Claim { .. }
+        | Message::Claimed { .. }
         | Message::Written { .. }
         | Message::Read { .. }
         | Message::Found { .. }

@@ -101,7 +101,11 @@ impl Outcome {
             Err(OpError::TooLarge { .. }) => Self::TooLarge,
             Err(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) }) => Self::Busy,
             Err(
-                OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession | OpError::Forgotten,
+                OpError::Timeout { .. }
+                | OpError::EarlierAttempt { .. }
+                | OpError::BehindSession
+                | OpError::Forgotten
+                | OpError::Overtaken,
             ) => Self::Timeout,
             Err(OpError::ConditionFailed { .. }) => Self::ConditionFailed,
             Err(OpError::QuorumLost { .. } | OpError::NotPacked(_)) => Self::QuorumLost,
@@ -114,6 +118,7 @@ impl Outcome {
                 | OpError::DataLost { .. }
                 | OpError::NotUpgraded { .. }
                 | OpError::ClockOff { .. }
+                | OpError::ClientClock { .. }
                 | OpError::NoDot { .. },
             ) => Self::Unavailable,
             Err(OpError::InProgress) => Self::UnderWay,

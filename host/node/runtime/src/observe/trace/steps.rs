@@ -140,6 +140,7 @@ const fn verb(message: &Message) -> Option<&'static str> {
         Message::List { .. } => Some("list"),
         Message::StoreHint { .. } => Some("hint"),
         Message::Dedup { .. } => Some("recall"),
+        Message::Claim { .. } => Some("claim"),
         Message::Forward { .. } => Some("forward"),
         Message::Paxos { .. } => Some("paxos"),
         _ => None,

@@ -19,10 +19,11 @@ use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::model::kind::Feature;
 use mks_logic::model::limits::Limits;
+use mks_logic::model::time::Hlc;
 use mks_logic::port;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Item, Operation, OperationKind};
-use mks_logic::protocol::request::{Origin, Request};
+use mks_logic::protocol::request::{Origin, Request, Turn};
 use mks_logic::protocol::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
@@ -264,6 +265,9 @@ impl<'a> Checker<'a> {
             question: None,
             request_id: None,
             retried: false,
+            may_be_first: false,
+            last_seen: None,
+            turn: Turn::Free,
             first_arrived_ms: None,
             context: None,
             sloppy: false,
@@ -438,6 +442,9 @@ impl<'a> Checker<'a> {
             question: None,
             request_id: request_id(&options.request_id)?,
             retried: options.retried,
+            may_be_first: options.may_be_first,
+            last_seen: options.last_seen.map(Hlc),
+            turn: Turn::Free,
             first_arrived_ms: None,
             context: None,
             sloppy: options.sloppy,

@@ -44,6 +44,8 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
             WireError::ConditionFailed(ForwardedFound { versions, ..ForwardedFound::default() })
         }
         OpError::Forgotten => WireError::Forgotten(true),
+        OpError::Overtaken => WireError::Forgotten(false),
+        OpError::ClientClock { now_ms } => WireError::ClientClock(*now_ms),
         OpError::Restoring { keyspace, backup } => {
             WireError::Restoring(ForwardedRestoring { keyspace: keyspace.clone(), backup: backup.clone() })
         }
@@ -116,7 +118,9 @@ pub(super) fn error(wire: WireError) -> Result<OpError, Malformed> {
         WireError::ConditionFailed(mut found) => {
             OpError::ConditionFailed { current: found.versions.pop().map(version).map(Box::new) }
         }
-        WireError::Forgotten(_) => OpError::Forgotten,
+        WireError::Forgotten(true) => OpError::Forgotten,
+        WireError::Forgotten(false) => OpError::Overtaken,
+        WireError::ClientClock(now_ms) => OpError::ClientClock { now_ms },
         WireError::Restoring(ForwardedRestoring { keyspace, backup }) => OpError::Restoring { keyspace, backup },
         WireError::DataLost(keyspace) => OpError::DataLost { keyspace },
         WireError::NotPacked(reason) => OpError::NotPacked(reason),

@@ -1,0 +1,77 @@
+use super::*;
+use crate::coordinator::retry::uuid_v7;
+use crate::model::erasure;
+use crate::testing::{key, version};
+use alloc::vec;
+
+const FENCE: Hlc = Hlc::from_ms(100);
+const NOW_MS: u64 = 200;
+static OWN: Bytes = Bytes::from_static(b"own");
+static PUT: Intent<'static> = Intent::Put { value: &OWN, keeps_ttl: false };
+
+fn at(ms: u64, value: Option<&'static str>) -> Version {
+    version(1, ms, Hlc::from_ms(ms), value)
+}
+
+fn decide(stored: Vec<Version>, intent: Intent<'_>) -> RetryStep {
+    FencedRead::new(stored, false, FENCE, NOW_MS).decide(intent, &(0..=0))
+}
+
+const fn writes_after(after: Hlc, expires_ms: Option<u64>) -> RetryStep {
+    RetryStep::Write { after, expires_ms }
+}
+
+#[test]
+fn the_fence_is_the_latest_timestamp_that_certainly_precedes_the_first_attempt() {
+    let fence = |last_seen| Beginning::of(uuid_v7(50_000, 7), last_seen, 50_000).unwrap().fence.ms();
+    let seen = |ms| Some(Hlc::from_ms(ms));
+    assert_eq!([fence(None), fence(seen(0)), fence(seen(49_990))], [40_000, 49_000, 49_990]);
+    assert_eq!(Beginning::of(7, None, 50_000), None);
+}
+
+#[test]
+fn a_retry_writes_at_its_fence_if_the_key_has_not_changed_since() {
+    for stored in [vec![], vec![at(100, Some("old"))], vec![at(90, None)]] {
+        assert_eq!(decide(stored.clone(), PUT), writes_after(FENCE, None));
+        assert_eq!(decide(stored, Intent::Delete), writes_after(FENCE, None));
+    }
+}
+
+#[test]
+fn a_retry_gives_up_if_the_key_has_changed_since_its_fence() {
+    let touched = at(90, Some("own")).touched(&key("k"), Hlc::from_ms(150));
+    let other_ttl = Version { expires_ms: 900, ..at(150, Some("own")) };
+    for later in [at(150, Some("other")), at(150, None), touched, other_ttl] {
+        assert_eq!(decide(vec![later], PUT), RetryStep::GiveUp);
+    }
+    assert_eq!(decide(vec![at(150, Some("other"))], Intent::Delete), RetryStep::GiveUp);
+    assert_eq!(decide(vec![at(150, Some("other"))], Intent::Touch), RetryStep::GiveUp);
+}
+
+#[test]
+fn repeated_retries_that_find_their_own_value_do_not_climb() {
+    let first = at(150, Some("own"));
+    assert_eq!(decide(vec![first.clone()], PUT), writes_after(first.written, Some(0)));
+    let second = first.clone().backdated(&key("k"), first.written);
+    assert_eq!(decide(vec![second], PUT), writes_after(first.written, Some(0)));
+    assert_eq!(decide(vec![at(150, None)], Intent::Delete), writes_after(first.written.previous(), None));
+}
+
+#[test]
+fn a_retried_touch_changes_only_a_value_from_before_its_fence() {
+    let original = at(90, Some("old"));
+    let step = RetryStep::Touch { original: original.clone(), after: FENCE, expires_ms: None };
+    assert_eq!(decide(vec![original.clone()], Intent::Touch), step);
+    let by_another = Version { expires_ms: 900, ..original }.touched(&key("k"), Hlc::from_ms(150));
+    assert_eq!(decide(vec![by_another], Intent::Touch), RetryStep::GiveUp);
+    assert_eq!(decide(vec![], Intent::Touch), RetryStep::Absent);
+}
+
+#[test]
+fn under_erasing_deletes_a_retry_gives_up_if_its_put_would_be_removed_at_once() {
+    let decide = |stored| FencedRead::new(vec![stored], true, FENCE, NOW_MS).decide(PUT, &(0..=0));
+    let delete = |ms| Version { lineage: erasure::lineage_of_write(ms, Hlc::ZERO), ..at(ms, None) };
+    let expired = |expires_ms| Version { expires_ms, ..at(50, Some("old")) };
+    assert_eq!([decide(delete(150)), decide(expired(150))], [RetryStep::GiveUp, RetryStep::GiveUp]);
+    assert_eq!([decide(delete(100)), decide(expired(90))], [writes_after(FENCE, None), writes_after(FENCE, None)]);
+}
