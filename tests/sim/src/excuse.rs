@@ -16,12 +16,13 @@ pub enum Excuse {
     OtherRegion,
     LostRegion,
     DeadMember,
-    WatchedLoss,
-    MergedExpiry,
+    CutEnds,
+    LostReceipts,
+    NoKeeper,
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 13] = [
+const EXCUSES: [(Excuse, &str, &str); 14] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may miss a sloppy write until hinted handoff has delivered it"),
     (Excuse::Unsynced, "unsynced", "may be lost if a machine that counted towards W loses power"),
@@ -33,8 +34,9 @@ const EXCUSES: [(Excuse, &str, &str); 13] = [
     (Excuse::OtherRegion, "other region", "only after the write has been replicated to the read's region"),
     (Excuse::LostRegion, "lost region", "had not yet reached another region are lost too"),
     (Excuse::DeadMember, "dead member", "A node that you declare dead may still acknowledge writes"),
-    (Excuse::WatchedLoss, "lost after a watch", "may deliver an unacknowledged write that no replica keeps"),
-    (Excuse::MergedExpiry, "expiry of merged siblings", "the earliest expiry time of those siblings"),
+    (Excuse::CutEnds, "end of a cut", "may wait for the other region at the moment when a network partition ends"),
+    (Excuse::LostReceipts, "lost receipts", "If a node has left the cluster since the first attempt"),
+    (Excuse::NoKeeper, "no mark keeper", "a recent copy is not detected"),
 ];
 
 impl Excuse {

@@ -15,7 +15,7 @@ const FEW: u64 = REGION_CUTS_DIVISOR;
 /// The number of fixed seeds in the lane `simulation`. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
 /// The number of fresh seeds, which depend on the sources of the logic and the simulator. `SIM_SEEDS` overrides it.
-const FRESH: u64 = 1_000;
+const FRESH: u64 = 2_000;
 /// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
 const LINEARIZABLE_DIVISOR: u64 = 4;
 /// The number of runs with backups is that of the other runs, divided by this number.
@@ -24,6 +24,8 @@ const BACKUPS_DIVISOR: u64 = 16;
 const ILLNESS_DIVISOR: u64 = 10;
 /// The number of runs with touches is that of the other runs, divided by this number.
 const TOUCHES_DIVISOR: u64 = 12;
+/// The number of runs with late retries is that of the other runs, divided by this number.
+const RETRIES_DIVISOR: u64 = 20;
 /// The number of runs with validators and filters is that of the other runs, divided by this number.
 const INSPECTORS_DIVISOR: u64 = 5;
 /// The number of runs with documents is that of the other runs, divided by this number.
@@ -216,6 +218,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::backups, from, count / BACKUPS_DIVISOR);
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
+    all_hold(Plan::late_retries, from, count / RETRIES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
     all_hold(Plan::documents, from, count / DOCUMENTS_DIVISOR);
     all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);

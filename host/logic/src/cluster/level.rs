@@ -35,6 +35,9 @@ pub const DEDUP_EPOCH_LEVEL: u32 = 9;
 /// From this feature level on, a write in a plain keyspace takes effect at most once, and nodes answer claims.
 pub const FENCE_LEVEL: u32 = 9;
 
+/// From this feature level on, the death of any member resets the watchers.
+pub const WATCH_RESET_LEVEL: u32 = 9;
+
 /// From this feature level on, a client may put the state of a data type on the condition that its key is absent.
 pub const FILL_LEVEL: u32 = 9;
 

@@ -477,7 +477,7 @@ impl Node {
         self.hedge(step);
         self.notify(step, Signal::Tick, SubsystemId::FOREGROUND);
         self.repairs.expire(step.now.mono_us);
-        self.watch_tick(step.now.mono_us);
+        self.watch_tick(step);
         self.end_stalled_watches(step);
         self.notify(step, Signal::Tick, SubsystemId::BACKGROUND);
         while let Some((at, tag)) = self.ops.deadlines().first().copied() {

@@ -340,13 +340,11 @@ impl Plan {
         self
     }
 
-    /// Adds watching clients to some simulation runs. Skips runs with resolver faults, because unresolved siblings
-    /// would stay in a client's copy of the watched keys.
+    /// Adds watching clients to some simulation runs.
     fn watchers(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::WATCHERS);
-        let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
         let has_capacity = self.limits.operations_max == Limits::default().operations_max;
-        if resolves && has_capacity && rng.chance(WATCHED_PERCENT) {
+        if has_capacity && rng.chance(WATCHED_PERCENT) {
             self.watched = true;
             self.limits.change_log_bytes_max = rng.pick(&[200, 1_000, 1 << 20]);
             self.limits.page_records_max = rng.pick(&[1, 2, 1_000]);

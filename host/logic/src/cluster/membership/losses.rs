@@ -1,7 +1,7 @@
 //! What the cluster has lost with dead members and damaged stores. `docs/design/losses.md` says who respects that.
 
 use super::tables::Replication;
-use crate::cluster::{Applied, LOSSES_LEVEL, Refusal, State};
+use crate::cluster::{Applied, LOSSES_LEVEL, Refusal, State, WATCH_RESET_LEVEL};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,8 +23,9 @@ pub struct Loss {
 pub struct Losses {
     /// The losses that were neither restored nor accepted.
     pub open: BTreeMap<KeyspaceId, Loss>,
-    /// The latest epoch in which a keyspace has lost a write quorum. Watchers from before may hold what no owner has.
-    quorum_lost: BTreeMap<KeyspaceId, Epoch>,
+    /// The latest epoch in which an owner of a keyspace has died, or a recovery has left some behind. Below
+    /// [`WATCH_RESET_LEVEL`], only the loss of a write quorum counts.
+    copies_lost: BTreeMap<KeyspaceId, Epoch>,
 }
 
 impl Losses {
@@ -32,12 +33,6 @@ impl Losses {
     #[must_use]
     pub fn include(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
         self.open.get(&keyspace).is_some_and(|loss| loss.partitions.contains(&partition))
-    }
-
-    /// Zero if the keyspace has never lost a write quorum.
-    #[must_use]
-    pub fn quorum_lost_in(&self, keyspace: KeyspaceId) -> Epoch {
-        self.quorum_lost.get(&keyspace).copied().unwrap_or_default()
     }
 }
 
@@ -49,6 +44,14 @@ struct Toll {
 }
 
 impl State {
+    /// The latest epoch in which a keyspace may have lost the only copy of a write, or zero. A watcher from before may
+    /// hold a value that no owner has.
+    #[must_use]
+    pub fn copies_lost_in(&self, keyspace: KeyspaceId) -> Epoch {
+        let rebuilds = self.rebuilds.latest.values().map(|rebuild| rebuild.began);
+        rebuilds.chain(self.losses.copies_lost.get(&keyspace).copied()).max().unwrap_or_default()
+    }
+
     /// Whether the damaged store of `node` may hold the last copy of a write.
     #[must_use]
     pub fn needs_damaged_store(&self, node: NodeId) -> bool {
@@ -56,7 +59,7 @@ impl State {
     }
 
     pub(super) fn record_loss(&mut self, id: KeyspaceId, partitions: &[PartitionId], rebuilt: Option<NodeId>) {
-        self.losses.quorum_lost.insert(id, self.epoch);
+        self.losses.copies_lost.insert(id, self.epoch);
         if !partitions.is_empty() {
             let loss = self.losses.open.entry(id).or_default();
             loss.partitions.extend(partitions);
@@ -76,7 +79,7 @@ impl State {
             let Some(replication) = self.replication(id) else { continue };
             let kind = (replication, self.keyspaces[&id].is_linearizable());
             let toll = tolls.entry(kind).or_insert_with(|| self.toll(id, replication, &died));
-            if toll.has_lost_quorum || !toll.partitions.is_empty() {
+            if self.level >= WATCH_RESET_LEVEL || toll.has_lost_quorum || !toll.partitions.is_empty() {
                 self.record_loss(id, &toll.partitions, None);
             }
         }
@@ -132,6 +135,6 @@ impl State {
 
     pub(in crate::cluster) fn forget_losses(&mut self, id: KeyspaceId) {
         self.losses.open.remove(&id);
-        self.losses.quorum_lost.remove(&id);
+        self.losses.copies_lost.remove(&id);
     }
 }

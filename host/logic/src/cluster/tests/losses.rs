@@ -39,10 +39,10 @@ fn a_partition_is_lost_with_its_last_owner_or_with_a_linearizable_majority() {
     assert!(!of_n1.is_empty() && !shared.is_empty());
     apply(&mut state, &[leave(1, true)]);
     assert_eq!((lost(&state, SINGLE), state.losses.open.len()), (of_n1, 1));
-    assert_eq!(state.losses.quorum_lost_in(KeyspaceId(1)), Epoch(0), "each write has another owner");
+    assert_eq!(state.copies_lost_in(KeyspaceId(1)), state.epoch, "it may have had the only copy of a failed write");
     apply(&mut state, &[leave(2, true)]);
     assert_eq!((lost(&state, LOCKS), lost(&state, KeyspaceId(1))), (shared, Vec::new()));
-    assert_eq!(state.losses.quorum_lost_in(KeyspaceId(1)), state.epoch, "its watchers must start again");
+    assert_eq!(state.copies_lost_in(KeyspaceId(1)), state.epoch, "its watchers must start again");
 }
 
 #[test]
@@ -96,5 +96,8 @@ fn an_earlier_level_records_nothing() {
 fn the_stored_form_of_losses_stays_the_same() {
     let losses: Losses = postcard::from_bytes(&[1, 2, 1, 5, 1, 3, 9, 1, 2, 9]).unwrap();
     let loss = Loss { partitions: [PartitionId(5)].into(), nodes: [NodeId(3)].into(), epoch: Epoch(9) };
-    assert_eq!((&losses.open[&SINGLE], losses.quorum_lost_in(SINGLE)), (&loss, Epoch(9)));
+    assert_eq!(
+        (&losses.open[&SINGLE], State { losses: losses.clone(), ..State::default() }.copies_lost_in(SINGLE)),
+        (&loss, Epoch(9))
+    );
 }

@@ -44,7 +44,7 @@ fn a_lone_survivor_serves_at_once_and_the_copies_return_with_each_new_member() {
     assert_eq!((state.cluster, state.log_id(), state.level), (before.cluster, 99, RECOVERY_LEVEL));
     assert_eq!((state.epoch, state.backups.clock_min), (Epoch(2_000_000), Hlc(500)));
     assert_eq!((copies(&state, DEFAULT_ID), state.rebuilds.running(NodeId(2))), ((1, 1, 1), None));
-    assert_eq!((state.losses.open.len(), state.losses.quorum_lost_in(DEFAULT_ID)), (0, state.epoch));
+    assert_eq!((state.losses.open.len(), state.copies_lost_in(DEFAULT_ID)), (0, state.epoch));
     assert!(state.has_given_up(NodeId(1), 101) && !state.has_given_up(NodeId(1), 7));
     assert_eq!(state.clone().apply(&open(1, 12)), Err(Refusal::Removed { node: NodeId(1) }));
     assert!(state.awaits_survivor(NodeId(2)));

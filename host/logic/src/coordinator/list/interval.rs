@@ -6,6 +6,7 @@ use crate::model::id::{Key, NodeId};
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::Version;
+use crate::port::Role;
 use crate::port::{Resolve, ResolverHash};
 use crate::protocol::error::OpError;
 use crate::protocol::page::{Listed, Page, Show, Span};
@@ -109,7 +110,11 @@ impl ListOp {
         record: &Record,
         wall_ms: u64,
     ) -> Result<Option<Found>, OpError> {
-        let is_known = |epoch| record.versions().iter().all(|version| version.epoch <= epoch);
+        // A merged value changes when one of its siblings expires.
+        let may_change = self.policy.role == Role::ReadMerger
+            && record.versions().len() > 1
+            && record.versions().iter().any(|version| version.expires_ms > 0);
+        let is_known = |epoch| !may_change && record.versions().iter().all(|version| version.epoch <= epoch);
         let Some(key) = Key::from_engine_key(engine_key) else { return Ok(None) };
         if matches!(self.watched, Some(Watched::After(epoch)) if is_known(epoch)) {
             return Ok(None);

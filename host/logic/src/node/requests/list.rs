@@ -184,6 +184,9 @@ impl Node {
         if let Some(error) = failure {
             return self.finish(step, tag, Err(error));
         }
+        if matches!(waiter, Waiter::Watch(_)) && policy.role == Role::ReadMerger {
+            found.iter().for_each(|Found { listed, .. }| self.note_merged_for_watch(&listed.key, &listed.versions));
+        }
         let inputs_of = |Found { listed: Listed { key, versions, .. }, .. }: &Found| {
             let view =
                 needs_own_view(policy, show, is_filtered).then(|| plugin_input(policy, Show::Values, key, versions));

@@ -10,15 +10,17 @@
 //! because no write that old can still arrive.
 
 mod log;
+mod expiries;
 
 use super::dispatch::Route;
 use crate::cluster::{Duty, State};
 use crate::coordinator::list::Watched;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
-use crate::model::id::{Key, NodeId};
+use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
+use crate::model::version::Version;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Durability, Policy};
@@ -34,8 +36,10 @@ use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use expiries::Expiries;
 use log::{ChangeLog, Scope};
 
 /// How long a node serves no watch requests after its store has refused a write. The other owners take over.
@@ -47,6 +51,7 @@ const SWEEP_US: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     log: ChangeLog,
+    expiries: Expiries,
     paused_until: MonoUs,
     sweep_at: MonoUs,
 }
@@ -185,7 +190,7 @@ impl Node {
     /// Whether the watcher may hold a value of which no owner has a trace: GC has purged its delete, or it was lost.
     fn needs_reset(&self, span: &Span, since: Since) -> bool {
         let purged = self.view.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
-        let lost = self.view.state.losses.quorum_lost_in(span.keyspace);
+        let lost = self.view.state.copies_lost_in(span.keyspace);
         matches!(since, Since::Watermark(epoch) if epoch < purged.max(lost))
     }
 
@@ -351,16 +356,19 @@ impl Node {
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
-    /// Fails the watch requests for partitions that this node has lost, and for keyspaces that were dropped or have
-    /// lost a write quorum since the state `before`. Their watchers then need a replay.
+    /// Fails the watch requests for partitions that this node has lost, and for keyspaces that were dropped or may
+    /// have lost writes since the state `before`. Their watchers then need a replay.
     pub(crate) fn end_lost_watches(&mut self, step: &mut Step<'_>, before: &State) {
-        let state = &self.view.state;
-        let me = self.view.me;
-        let is_lost = |(keyspace, partition)| {
+        let (state, me) = (Arc::clone(&self.view.state), self.view.me);
+        self.force_replays(step, |(keyspace, partition)| {
             !state.keyspaces.contains_key(&keyspace)
                 || !state.owners_of(partition, keyspace).read.contains(&me)
-                || state.losses.quorum_lost_in(keyspace) != before.losses.quorum_lost_in(keyspace)
-        };
+                || state.copies_lost_in(keyspace) != before.copies_lost_in(keyspace)
+        });
+    }
+
+    /// Discards the change logs of some partitions, and fails their watch requests.
+    fn force_replays(&mut self, step: &mut Step<'_>, is_lost: impl Fn((KeyspaceId, PartitionId)) -> bool + Copy) {
         if !self.watches.log.close(is_lost) {
             return;
         }
@@ -371,8 +379,23 @@ impl Node {
         }
     }
 
-    /// Stops logging the changes of partitions that no watcher has polled within the maximum request deadline.
-    pub(crate) fn watch_tick(&mut self, now_us: MonoUs) {
+    /// Notes that a watcher gets the merged value of `siblings`, which changes when the first of them expires.
+    pub(crate) fn note_merged_for_watch(&mut self, key: &Key, siblings: &[Version]) {
+        let ends = || siblings.iter().filter(|version| !version.is_tombstone()).map(|version| version.expires_ms);
+        if let Some(first_ms) = ends().filter(|ms| *ms > 0).min().filter(|first| ends().any(|ms| ms != *first)) {
+            self.watches.expiries.add(first_ms, key, self.view.place_of(key));
+        }
+    }
+
+    /// Reports the merged values of which a sibling has expired. Stops logging the changes of partitions that no
+    /// watcher has polled within the maximum request deadline.
+    pub(crate) fn watch_tick(&mut self, step: &mut Step<'_>) {
+        if !self.watches.expiries.is_empty() {
+            let (keys, places) = self.watches.expiries.take_due(self.view.time_passed(step.now).unix_ms());
+            keys.iter().for_each(|key| self.log_change(step, key));
+            self.force_replays(step, |place| places.contains(&place));
+        }
+        let now_us = step.now.mono_us;
         if now_us >= self.watches.sweep_at {
             self.watches.sweep_at = now_us + SWEEP_US;
             self.watches.log.close_unpolled(now_us.saturating_sub(self.view.limits.deadline_max_ms * 1_000));

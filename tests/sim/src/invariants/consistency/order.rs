@@ -4,7 +4,9 @@
 //! The check skips:
 //! - Causal keyspaces, where timestamps do not order writes.
 //! - Touches and retries, which get no new timestamp.
-//! - Writes during a move of their partition or an epoch change, which are resent with a new timestamp.
+//!
+//! During a move of its partition or a change of epoch, no majority makes a timestamp final. [`Excuse::NewTimestamp`]
+//! covers that too.
 
 use crate::clients::number;
 use crate::excuse::Excuse;

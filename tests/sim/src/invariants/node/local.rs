@@ -1,5 +1,6 @@
 //! Checks that a region serves on its own: its requests succeed, in less time than a round trip to another region.
 
+use crate::excuse::Excuse;
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::MS;
 use crate::sim_state::{Phase, SimState};
@@ -16,7 +17,8 @@ const RESTART_US: u64 = 400 * MS;
 pub(crate) struct LocalService {
     /// The process of each machine, and when that last changed.
     processes: BTreeMap<NodeId, (Option<u128>, u64)>,
-    began_us: BTreeMap<Ticket, u64>,
+    /// When each request began, and whether it writes a causal keyspace.
+    began_us: BTreeMap<Ticket, (u64, bool)>,
 }
 
 impl LocalService {
@@ -46,7 +48,7 @@ impl Invariant for LocalService {
         }
         // A write that runs while a cut ends asks the other region whether its retry was applied there.
         if matches!(input, Input::Link { peer, up: true } if sim.plan.region_of(*peer) != sim.plan.region_of(node)) {
-            self.began_us.clear();
+            self.began_us.retain(|_, (_, is_causal_write)| !sim.excuses(Excuse::CutEnds, *is_causal_write));
         }
         let Input::Client { ticket, request } = input else { return Ok(()) };
         let region = sim.plan.region_of(node);
@@ -55,7 +57,8 @@ impl Invariant for LocalService {
         let is_plain = request.quorum.is_none() && !request.retried && sim.phase == Phase::Safety;
         // The region must be fit at both ends of the request, because an admission may come after its owners' refusals.
         if is_local && is_patient && is_plain && self.is_fit(sim, region, sim.now_us) {
-            self.began_us.insert(*ticket, sim.now_us);
+            let is_causal = sim.plan.workload.is_causal() || sim.plan.workload.is_typed();
+            self.began_us.insert(*ticket, (sim.now_us, is_causal && !request.operation.reads()));
         }
         Ok(())
     }
@@ -64,7 +67,7 @@ impl Invariant for LocalService {
         let Some(regions) = &sim.plan.regions else { return Ok(()) };
         for effect in effects {
             let Effect::Reply { ticket, reply } = effect else { continue };
-            let Some(began_us) = self.began_us.remove(ticket) else { continue };
+            let Some((began_us, _)) = self.began_us.remove(ticket) else { continue };
             sim.count_checks(1);
             let took_us = sim.now_us - began_us;
             if (reply.is_err() || took_us > 2 * regions.delay_us)

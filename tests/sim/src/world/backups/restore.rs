@@ -3,6 +3,7 @@
 //! Some runs restore the keys as an undo: their keyspaces stay open, and a client may write a key meanwhile.
 
 use super::target::{SKEW_MS, TargetCluster};
+use crate::excuse::Excuse;
 use crate::history::backups::Backup;
 use crate::invariants::durability::backups::{self, BeforeRestore, RestoredKey};
 use crate::mocks::log::KEYSPACE;
@@ -257,7 +258,8 @@ impl Restore {
             };
             self.target.world.report.count_backup(name, 1);
             let Err(why) = attempt else { return Ok(()) };
-            if std::mem::take(&mut self.awaits_removed_member) {
+            if self.target.world.sim.excuses(Excuse::LostReceipts, std::mem::take(&mut self.awaits_removed_member)) {
+                self.target.world.count_for(backups::NAME);
                 first_id = None;
             }
             self.target.pause(|| format!("the restore of {:?} ends with {why}", self.items[at].key))?;

@@ -3,6 +3,7 @@
 //! The process asks every peer that it can reach, as a real node does before it starts. Some are far away. Without
 //! a mark keeper among them no store can tell, so the simulator then leaves the copy off.
 
+use crate::excuse::Excuse;
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
 use crate::rng::Rng;
@@ -62,6 +63,8 @@ impl World {
             let round_trip_ms = Rng::new(self.sim.plan.seed ^ number, peer.0).below(ROUND_TRIP_MS_MAX + 1);
             is_refused |= FIRST_CALL_ROUND_TRIPS * round_trip_ms <= wait_ms && marks.keeper.is_old_copy(id, &shown);
         }
+        self.sim.excuses(Excuse::NoKeeper, !has_keeper);
+        self.count_for("mark-keepers");
         if has_keeper != is_refused {
             self.violate(
                 "mark-keepers",

@@ -11,7 +11,8 @@ use crate::mocks::inspectors::{FILTER_PLUGIN, REPLACED};
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::world::World;
-use mks_logic::model::id::{Key, NodeId, RegionId};
+use mks_logic::model::id::{NodeId, RegionId};
+use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
@@ -104,38 +105,24 @@ impl World {
     }
 
     /// Checks the `copy` of `span` that a filtered watch has fed, once that watch has caught up.
-    pub(super) fn check_filtered_copy(
-        &mut self,
-        node: NodeId,
-        span: &Span,
-        copy: &[Listed],
-        excused: &[Key],
-        caught_up_us: TimeUs,
-    ) {
+    pub(super) fn check_filtered_copy(&mut self, node: NodeId, span: &Span, copy: &[Listed], caught_up_us: TimeUs) {
         let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
         if verdict.is_ok() && self.violation.is_none() {
-            verdict = self.compare_copy(node, span, &filters::contents(copy), excused);
+            verdict = self.compare_copy(node, span, &filters::contents(copy));
         }
         verdict.unwrap_or_else(|text| self.violate(filters::NAME, text));
     }
 
-    fn compare_copy(&mut self, node: NodeId, span: &Span, copy: &Contents, excused: &[Key]) -> Verdict {
+    fn compare_copy(&mut self, node: NodeId, span: &Span, copy: &Contents) -> Verdict {
         let (scanned, _) = self.scan(node, span, Show::Values, self.sim.plan.filter)?;
         self.report.count_inspection("copies compared", 1);
-        // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
+        // A power cut tells nobody which of the writes without an fsync it has taken.
         let sim = &self.sim;
-        let may_lose_writes = sim.plan.loses_power() || sim.plan.moves() || sim.plan.corrupts_disks();
-        let may_be_lost = |key: &Key| {
-            let mut of_key = sim.history.events.iter().filter(|event| sim.keys[event.key] == *key);
-            let is_unsafe = |event: &Event| {
-                matches!(event.action, Action::Write(_)) && (event.ended.is_none() || sim.survivors.is_some())
-            };
-            may_lose_writes && (sim.plan.paxos.is_some() || of_key.any(is_unsafe))
-        };
+        let may_be_unsynced =
+            sim.plan.loses_power() && (sim.plan.weak_percent > 0 || sim.plan.durability == Durability::Os);
         let mut differing =
             copy.iter().chain(&scanned).filter(|entry| !copy.contains(entry) || !scanned.contains(entry));
-        let is_equal =
-            differing.all(|(key, _)| excused.contains(key) || sim.excuses(Excuse::WatchedLoss, may_be_lost(key)));
+        let is_equal = differing.all(|_| sim.excuses(Excuse::Unsynced, may_be_unsynced));
         sim.count_checks(scanned.len());
         self.count_for(filters::NAME);
         if is_equal { Ok(()) } else { Err(format!("a watch has left {copy:?}, but a scan returns {scanned:?}")) }

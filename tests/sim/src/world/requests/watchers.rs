@@ -4,7 +4,6 @@
 //! is checked as if a quorum read had returned it.
 
 use super::filters::filter;
-use crate::excuse::Excuse;
 use crate::invariants::consistency::watched;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
@@ -249,18 +248,10 @@ impl World {
     fn check_copy(&mut self, node: NodeId, span: Span, divisor: Option<u8>, mut found: Vec<Listed>, caught_up_us: u64) {
         // A watch reports no expiry, so the client drops such values by its own clock.
         let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
-        let is_merged = self.sim.plan.workload.is_merged() && self.sim.plan.workload.is_causal();
-        let has_expired = |listed: &&Listed| listed.versions.iter().any(|version| version.is_absent(now_ms));
-        let to_read: Vec<Key> = if is_merged {
-            found.iter().filter(has_expired).map(|listed| listed.key.clone()).collect()
-        } else {
-            Vec::new()
-        };
         found.iter_mut().for_each(|listed| listed.versions.retain(|version| !version.is_absent(now_ms)));
         found.retain(|listed| !listed.versions.is_empty());
-        let (reads, filtered_reads) = (self.sim.history.events.len(), self.sim.history.filtered_reads.len());
         if divisor.is_some() {
-            self.check_filtered_copy(node, &span, &found, &to_read, caught_up_us);
+            self.check_filtered_copy(node, &span, &found, caught_up_us);
         } else {
             let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
             let request = Request::new(Operation::List(listing));
@@ -268,10 +259,6 @@ impl World {
             let count = found.len() as u64;
             self.replied(node, ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
         }
-        let SimState { history, keys, .. } = &mut self.sim;
-        let new = history.events[reads..].iter_mut().chain(&mut history.filtered_reads[filtered_reads..]);
-        new.filter(|read| to_read.contains(&keys[read.key])).for_each(|read| read.ended = None);
-        to_read.iter().for_each(|_| _ = self.sim.excuses(Excuse::MergedExpiry, true));
         self.count_for(watched::NAME);
     }
 }
