@@ -21,7 +21,6 @@ KEYSPACES = [
 WRITES = ["Put", "Delete", "Apply", "Batch", "DeleteRange"]
 CALLS = {
     "put": lambda client: client.put("k", "v"),
-    "idempotent put": lambda client: client.options(idempotent=True).put("k", "v"),
     "delete": lambda client: client.delete("k"),
     "apply": lambda client: client.apply("k", "add 1"),
     "batch": lambda client: client.batch([Put("k", "v")]),
@@ -117,21 +116,15 @@ def send(request, nodes):
 
 
 @pytest.mark.parametrize(
-    ("keyspace", "call", "lookups"),
-    [
-        ("counters", "apply", 0),
-        ("counters", "delete", 1),
-        ("linearizable", "put", 1),
-        ("linearizable", "batch", 1),
-        ("plain", "idempotent put", 0),
-    ],
+    ("keyspace", "call"),
+    [("counters", "apply"), ("counters", "delete"), ("linearizable", "put"), ("plain", "batch"), ("plain", "put")],
 )
-def test_a_repeatable_write_leaves_a_frozen_node(nodes, send, keyspace, call, lookups):
+def test_a_write_leaves_a_frozen_node(nodes, send, keyspace, call):
     send(keyspace, call).result(WAIT_MAX)
     (first, attempt), (second, retry) = nodes.writes
     assert first != second and attempt.request_id == retry.request_id
     assert (attempt.retried, retry.retried) == (False, True)
-    assert nodes.lookups == [second] * lookups
+    assert not nodes.lookups
     assert nodes.cancelled.wait(WAIT_MAX)
 
 
@@ -145,23 +138,6 @@ def assert_stays(nodes, write):
     nodes.awake.set()
     write.result(WAIT_MAX)
     assert len(nodes.writes) == 1
-
-
-def test_a_plain_put_waits_for_its_frozen_node(nodes, send):
-    write = send("plain", "put")
-    eventually("the keyspace is looked up", lambda: nodes.lookups)
-    wait([write], 0.5)
-    assert_stays(nodes, write)
-    assert nodes.lookups == [1 - nodes.holder]
-
-
-def test_a_put_waits_if_no_node_tells_the_kind_of_its_keyspace(nodes, send):
-    nodes.denied.add("ListKeyspaces")
-    write = send("linearizable", "put")
-    eventually("the keyspace is looked up", lambda: nodes.lookups)
-    nodes.wait_for_probes(1 - nodes.holder, 2)
-    assert_stays(nodes, write)
-    assert nodes.lookups == [1 - nodes.holder]
 
 
 def test_a_range_delete_waits_for_its_frozen_node(nodes, send):
@@ -188,19 +164,22 @@ def test_a_slow_node_that_answers_probes_keeps_its_write(nodes, send, monkeypatc
 
 
 def test_closing_ends_a_waiting_write_with_an_unknown_outcome(nodes):
+    nodes.is_cut_off = True
     with ThreadPoolExecutor(1) as pool:
         with Client(nodes.addresses, keyspace="plain", route=False, **PATIENT) as client:
             write = pool.submit(client.put, "k", "v")
-            eventually("the keyspace is looked up", lambda: nodes.lookups)
+            eventually("a node has the write", lambda: nodes.holder is not None)
         assert isinstance(write.exception(WAIT_MAX / 2), errors.NoAnswer)
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_waiting_write_of_the_asyncio_client_leaves_no_task_behind(nodes, is_cancelled):
+    nodes.is_cut_off = True
+
     async def main():
         async with AsyncClient(nodes.addresses, keyspace="plain", route=False, **PATIENT) as client:
             write = asyncio.create_task(client.put("k", "v"))
-            await asyncio.to_thread(eventually, "the keyspace is looked up", lambda: nodes.lookups)
+            await asyncio.to_thread(eventually, "a node has the write", lambda: nodes.holder is not None)
             if is_cancelled:
                 write.cancel()
                 assert await asyncio.to_thread(nodes.cancelled.wait, WAIT_MAX / 2)

@@ -132,12 +132,12 @@ def test_results_find_their_callers_in_any_order_and_beyond_the_window(run):
 
 
 @pytest.mark.parametrize("code", ["UNAVAILABLE", "UNIMPLEMENTED", "RESOURCE_EXHAUSTED"])
-def test_after_a_broken_stream_only_safe_and_unsent_requests_are_sent_again(run, code):
+def test_after_a_broken_stream_requests_are_sent_again_and_marked(run, code):
     async def test(node, client):
-        safe = [client.get("k"), client.apply("k", "add"), client.options(idempotent=True).delete("k")]
+        safe = [client.get("k"), client.apply("k", "add"), client.delete("k")]
         tasks = [*map(asyncio.create_task, safe), *puts(client, 2)]
         (await node.take(WINDOW))[0].send((grpc.StatusCode[code], "cut by a proxy"))
-        assert await outcomes(tasks) == ["Record", "Written", "Written", "NoAnswer", "Written"]
+        assert await outcomes(tasks) == ["Record", "Written", "Written", "Written", "Written"]
         assert [kv.ApplyRequest.FromString(one).options.retried for one in node.calls if b"\x12\x03add" in one] == [
             True
         ]

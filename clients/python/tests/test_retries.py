@@ -1,10 +1,12 @@
 """The rules for retries, against scripted nodes. Real nodes can't be made to fail at a chosen moment."""
 
+import time
+
 import grpc
 import pytest
 from google.protobuf.message import Message
 
-from mks_client import Client, Put, Written, errors
+from mks_client import Client, Put, Written, errors, new_request_id
 from mks_client._proto import admin, kv
 from mks_client._transport.runtime import Failure, finish
 from mks_client._transport.threads import Threads
@@ -22,11 +24,18 @@ TRANSPORT = {
         kv.ErrorDetail(reason="FORBIDDEN", cause=kv.ERROR_CAUSE_UNKNOWN_CALL),
     ),
 }
+# The time of the nodes, which is far from that of the client.
+CLOCK_MS = 1_000_000_000_000
 KEYSPACES = [
     {"name": "plain", "resolver": "lww", "n": 3},
+    {"name": "causal", "causal": True},
     {"name": "counters", "data_type": "pn-counter"},
     {"name": "linearizable", "linearizable": True},
 ]
+
+
+def detail(reason):
+    return kv.ErrorDetail(reason=reason, clock_ms=CLOCK_MS)
 
 
 @pytest.fixture
@@ -50,11 +59,11 @@ def scripted(monkeypatch):
             if isinstance(answer, Message):
                 return answer.SerializeToString()
             if isinstance(answer, list):
-                results = [{"written": {}} if word == "ok" else {"error": {"reason": word}} for word in answer]
+                results = [{"written": {}} if word == "ok" else {"error": detail(word)} for word in answer]
                 return kv.BatchResponse(results=results).SerializeToString()
             if answer == "exact":
                 return kv.ApplyResponse(revision=7, answer=b"1").SerializeToString()
-            refusal = Failure(grpc.StatusCode.ABORTED, "", kv.ErrorDetail(reason=answer))
+            refusal = Failure(grpc.StatusCode.ABORTED, "", detail(answer))
             return b"" if answer == "ok" else TRANSPORT.get(answer, refusal)
 
         def begin(runtime, address, path, request, timeout, ended):
@@ -98,12 +107,18 @@ CALLS = {
         ("plain", "get", "lost silent TIMEOUT BUSY ok", "ok"),
         ("plain", "get", "lost FORBIDDEN", "Forbidden"),
         ("plain", "put", "unsent BUSY CLOCK_OFF unimplemented NO_OWNER ok", "ok"),
-        ("plain", "put", "lost", "NoAnswer maybe"),
-        ("plain", "put", "TIMEOUT", "Timeout maybe"),
+        ("plain", "put", "lost TIMEOUT silent ok", "ok"),
+        ("plain", "put", "lost OUTCOME_UNKNOWN", "OutcomeUnknown maybe"),
+        ("plain", "put", "TIMEOUT NOT_UPGRADED", "Timeout maybe"),
+        ("causal", "put", "lost NOT_UPGRADED lost ok", "ok"),
+        ("linearizable", "put", "lost NOT_UPGRADED NOT_UPGRADED", "NoAnswer maybe"),
+        ("plain", "put", "CLIENT_CLOCK lost ok", "ok"),
+        ("plain", "put", "CLIENT_CLOCK CLIENT_CLOCK", "ClientClock"),
+        ("plain", "put", "lost CLIENT_CLOCK", "NoAnswer maybe"),
         ("plain", "put", "BUSY INVALID", "Invalid"),
         ("plain", "put", "unimplemented unimplemented unimplemented", "Unsupported"),
-        ("plain", "delete", "silent", "NoAnswer maybe"),
-        ("counters", "delete", "silent ok", "ok"),
+        ("plain", "delete", "silent ok", "ok"),
+        ("counters", "delete", "silent NOT_UPGRADED ok", "ok"),
         ("counters", "apply", "lost TIMEOUT UNDER_WAY ok", "ok"),
         ("counters", "apply", "lost OPERATION_REFUSED", "NoAnswer maybe"),
         ("counters", "apply", "INTERNAL", "Internal maybe"),
@@ -113,13 +128,14 @@ CALLS = {
         ("linearizable", "put_if", "lost CONDITION_FAILED", "ConditionFailed"),
         ("linearizable", "put_if", "lost OUTCOME_UNKNOWN", "OutcomeUnknown maybe"),
         ("linearizable", "delete_range", "lost", "NoAnswer maybe"),
-        ("plain", "idempotent put", "lost TIMEOUT silent ok", "ok"),
+        ("plain", "idempotent put", "lost OUTCOME_UNKNOWN lost NOT_UPGRADED ok", "ok"),
+        ("plain", "idempotent put", "lost OUTCOME_UNKNOWN FORBIDDEN", "OutcomeUnknown maybe"),
         ("plain", "idempotent put", "lost FORBIDDEN", "NoAnswer maybe"),
         ("plain", "idempotent delete", "lost ok", "ok"),
         ("plain", "idempotent delete_range", "lost", "NoAnswer maybe"),
-        ("plain", "keep_ttl", "lost", "NoAnswer maybe"),
+        ("plain", "keep_ttl", "lost ok", "ok"),
         ("linearizable", "keep_ttl", "unimplemented lost ok", "ok"),
-        ("plain", "touch", "lost", "NoAnswer maybe"),
+        ("plain", "touch", "lost ok", "ok"),
         ("plain", "idempotent touch", "lost ok", "ok"),
         ("linearizable", "touch", "lost NOT_FOUND", "ok"),
         ("plain", "touch", "unimplemented unlisted unimplemented", "Unsupported"),
@@ -160,6 +176,41 @@ def test_retries_keep_their_id_and_are_marked_once_an_attempt_may_have_happened(
     assert len({address for address, _ in attempts}) == 3
 
 
+def test_a_plain_retry_repeats_what_the_client_had_seen_and_requires_the_level(scripted):
+    client, attempts = scripted("plain", [kv.WriteResponse(written=7), "lost", "OUTCOME_UNKNOWN", "ok", "ok"])
+    client.put("k", "v")
+    client.options(idempotent=True).put("k", "v")
+    client.put("k", "v", request_id=new_request_id())
+    _, first, retry, new, given = sent = [request.options for _, request in attempts]
+    assert first.request_id == retry.request_id != new.request_id
+    assert [(one.last_seen, one.retried, one.required_level, one.may_be_first) for one in sent] == [
+        (0, False, 0, False),
+        (7, False, 0, False),
+        (7, True, 9, False),
+        (7, False, 0, False),
+        (0, True, 0, True),
+    ]
+    assert sent[0].HasField("last_seen") and not given.HasField("last_seen")
+
+
+def test_a_client_with_a_wrong_clock_adopts_that_of_the_node(scripted):
+    client, attempts = scripted("plain", [kv.WriteResponse(written=7), "CLIENT_CLOCK", "ok", "ok"])
+    began = time.time()
+    for _ in range(3):
+        client.put("k", "v")
+    for _, request in attempts[2:]:
+        made_ms = int.from_bytes(request.options.request_id[:6], "big")
+        assert CLOCK_MS - 1 <= made_ms <= CLOCK_MS + 1000 * (time.time() - began) + 1
+        assert not request.options.retried and request.options.last_seen == 0
+
+
+def test_an_idempotent_batch_repeats_no_item_after_a_later_item_of_its_key(scripted):
+    client, attempts = scripted("plain", ["lost", ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "ok"], ["ok"]])
+    results = client.options(idempotent=True).batch([Put("a", "old"), Put("b", "v"), Put("a", "new")])
+    assert [type(result) for result in results] == [errors.OutcomeUnknown, Written, Written]
+    assert [item.key.partition_key for item in attempts[2][1].items] == [b"b"]
+
+
 def test_an_update_does_not_make_a_value_permanent_that_expires_before_its_write(scripted):
     client, attempts = scripted("plain", [kv.GetResponse(version={"expires_ms": 1}, context=b"causal"), "ok"])
     client.update("k", lambda _: "v", keep_ttl=True)
@@ -175,9 +226,11 @@ def test_a_client_above_its_rate_limit_stays_with_its_node(scripted):
 @pytest.mark.parametrize(
     ("keyspace", "answers", "outcome"),
     [
-        ("plain", "ok TIMEOUT INVALID", "ok Timeout Invalid"),
-        ("plain", "BUSY TIMEOUT NO_OWNER,BUSY BUSY,ok ok", "ok Timeout ok"),
-        ("plain", "ok BUSY BUSY,lost", "ok NoAnswer NoAnswer"),
+        ("plain", "ok TIMEOUT INVALID,NOT_UPGRADED", "ok Timeout Invalid"),
+        ("plain", "ok TIMEOUT TIMEOUT,OUTCOME_UNKNOWN ok OUTCOME_UNKNOWN", "ok ok OutcomeUnknown"),
+        ("plain", "VALUE_REFUSED CLIENT_CLOCK CLIENT_CLOCK,ok ok", "ValueRefused ok ok"),
+        ("plain", "BUSY TIMEOUT NO_OWNER,NOT_UPGRADED,BUSY BUSY,ok ok", "ok Timeout ok"),
+        ("plain", "ok BUSY BUSY,lost,NOT_UPGRADED", "ok NoAnswer NoAnswer"),
         ("linearizable", "BUSY CONDITION_FAILED BUSY,ok ok", "ok ConditionFailed ok"),
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok ConditionFailed"),
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,lost,FORBIDDEN", "ok Timeout NoAnswer"),
@@ -203,7 +256,7 @@ def test_an_item_is_not_sent_again_after_a_later_item_of_its_key(scripted):
 
 
 def test_a_long_batch_tells_which_parts_were_written(scripted):
-    client, _ = scripted("plain", [["ok"] * 1000, "lost"])
+    client, _ = scripted("plain", [["ok"] * 1000, "lost", "NOT_UPGRADED"])
     with pytest.raises(errors.BatchIncomplete) as failed:
         client.put_many((str(number), "v") for number in range(2001))
     first, second, third = failed.value.results[::1000]

@@ -156,13 +156,18 @@ def new_request_id() -> UUID:
     return UUID(bytes=new_request_id_bytes())
 
 
-def new_request_id_bytes() -> bytes:
-    made = bytearray(int(wall_time() * 1000).to_bytes(6, "big") + os.urandom(10))
+def new_request_id_bytes(clock_offset: float = 0.0) -> bytes:
+    made = bytearray(int((wall_time() + clock_offset) * 1000).to_bytes(6, "big") + os.urandom(10))
     made[6] = 0x70 | made[6] & 0x0F
     made[8] = 0x80 | made[8] & 0x3F
     return bytes(made)
 
 
-def age_of(request_id: bytes) -> float:
+def offset_of(clock_ms: int) -> float:
+    """The seconds by which another clock, which shows this time now, is ahead."""
+    return clock_ms / 1000 - wall_time()
+
+
+def age_of(request_id: bytes, clock_offset: float) -> float:
     """The seconds since a UUIDv7 was made."""
-    return wall_time() - int.from_bytes(request_id[:6], "big") / 1000
+    return wall_time() + clock_offset - int.from_bytes(request_id[:6], "big") / 1000

@@ -87,7 +87,13 @@ async def batch(scope: Scope, writes: Iterable[Put | Delete], ttl_ms: int | None
 async def _write_part(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -> list[Written | errors.Error]:
     """Sends a batch. Items that changed nothing and may succeed later, as after `Busy`, go into a further batch."""
     end, backoff = now() + scope.timeout, Backoff()
+    if any(item.HasField("condition") for item in items):
+        # As a new write, an item could fail its condition because of its own first attempt.
+        scope = replace(scope, idempotent=False)
     results = await _send(scope, items, ttl_ms)
+    for kind in (errors.ClientClock, errors.OutcomeUnknown) if scope.idempotent else (errors.ClientClock,):
+        if again := _failed_with(kind, items, results):
+            await _send_anew(replace(scope, timeout=max(end - now(), _RESEND_TIME_MIN)), items, again, results, ttl_ms)
     # Only the last item of a key is sent again. An earlier one would overwrite the later ones.
     again = sorted({item.item.key.SerializeToString(): at for at, item in enumerate(items)}.values())
     while again := [at for at in again if _is_postponed(results[at])]:
@@ -97,13 +103,41 @@ async def _write_part(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | N
         if any(isinstance(results[at], errors.NoOwner | errors.ClockOff) for at in again):
             scope.nodes.leave(scope.nodes.current)
         await scope.nodes.runtime.sleep(pause)
-        try:
-            resent = await _send(replace(scope, timeout=left), [items[at] for at in again], ttl_ms)
-        except errors.Error as error:
-            resent = [error] * len(again)
-        for at, result in zip(again, resent, strict=True):
-            results[at] = result
+        await _send_anew(replace(scope, timeout=left), items, again, results, ttl_ms)
     return results
+
+
+async def _send_anew(
+    scope: Scope,
+    items: list[kv.BatchIfItem],
+    again: list[int],
+    results: list[Written | errors.Error],
+    ttl_ms: int | None,
+) -> None:
+    """Sends the items at the positions `again` as a new batch. A refusal does not replace an unknown outcome."""
+    try:
+        resent = await _send(scope, [items[at] for at in again], ttl_ms)
+    except errors.Error as error:
+        resent = [error] * len(again)
+    for at, result in zip(again, resent, strict=True):
+        if _may_be_written(result) or not _may_be_written(results[at]):
+            results[at] = result
+
+
+def _failed_with(
+    kind: type[errors.Error], items: list[kv.BatchIfItem], results: list[Written | errors.Error]
+) -> list[int]:
+    """The positions of the items with this error, except those that could overwrite a later item of their key."""
+    failed = [at for at, result in enumerate(results) if isinstance(result, kind)]
+    if not failed:
+        return failed
+    others = (at for at, result in enumerate(results) if _may_be_written(result) and not isinstance(result, kind))
+    last = {items[at].item.key.SerializeToString(): at for at in others}
+    return [at for at in failed if at > last.get(items[at].item.key.SerializeToString(), -1)]
+
+
+def _may_be_written(result: Written | errors.Error) -> bool:
+    return isinstance(result, Written) or result.may_have_happened
 
 
 def _is_postponed(result: Written | errors.Error) -> bool:
@@ -120,7 +154,7 @@ async def _send(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -
     outcomes = Outcomes()
     async with scope.turn(request.options), AsyncExitStack() as places:
         await take_places(scope, places, [item.item.key for item in items])
-        call = Call(scope, KV + method, request, request.options, Repeat.IF_LINEARIZABLE)
+        call = Call(scope, KV + method, request, request.options, Repeat.PLAIN)
         while True:
             try:
                 response = kv.BatchResponse.FromString(await call.send())
@@ -130,6 +164,9 @@ async def _send(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -
                 break
             scope.keep_token(response.session)
             results = [_result(item.item.key, result) for item, result in zip(items, response.results, strict=True)]
+            scope.note_written(max(result.written.written for result in response.results))
+            if refusal := next((one for one in results if isinstance(one, errors.ClientClock)), None):
+                scope.correct_clock(refusal)
             unfinished = outcomes.add(results, is_retry=request.options.retried)
             if unfinished is None or not await call.try_again(unfinished):
                 break

@@ -1,8 +1,7 @@
 """Sends a request, and sends it again for as long as that is safe.
 
-After an attempt whose outcome is unknown, a write keeps its request id. It is repeated only if nodes recognize that id
-through any node: in linearizable keyspaces, and for data types. The caller can allow further retries with
-`idempotent`. A write that may be repeated does not wait for a frozen node.
+After an attempt whose outcome is unknown, a write keeps its request id, by which any node recognizes the retry. Only
+with `idempotent` may a write then be sent again as a new one.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -12,17 +11,16 @@ from contextlib import (
     ExitStack,
     asynccontextmanager,
     nullcontext,
-    suppress,
 )
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import lru_cache
 from uuid import UUID
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 
 from . import errors
-from ._arguments import Key, age_of, checked, new_request_id_bytes, to_key
+from ._arguments import Key, age_of, checked, new_request_id_bytes, offset_of, to_key
 from ._proto import admin, kv
 from ._records import Record, record_of
 from ._transport.hedge import HedgedRead, WatchedWrite
@@ -40,6 +38,8 @@ _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
 # before a later one.
 _FIRST_ID_AGE_MAX = 0.002
 _ID_AGE_MAX = 1.0
+# Below this level, a node would take the retry of a plain write for a new write.
+_PLAIN_RETRY_LEVEL = 9
 _NO_TURN = nullcontext()
 _NO_DETAIL = kv.ErrorDetail()
 
@@ -51,8 +51,8 @@ class Repeat(Enum):
     """Always, because it changes nothing."""
     ONCE = auto()
     """Always, because nodes recognize its id, or because a repeat changes nothing more."""
-    IF_LINEARIZABLE = auto()
-    IF_LINEARIZABLE_OR_DATA_TYPE = auto()
+    PLAIN = auto()
+    """As `ONCE`, except in a plain keyspace of a cluster that is not fully upgraded."""
     NEVER = auto()
 
 
@@ -109,14 +109,20 @@ class Scope:
         expires_ms: int | None = None,
         context: bytes | None = None,
     ) -> kv.WriteOptions:
+        is_own = request_id is None
         return kv.WriteOptions(
             w=self.w,
             durability=self.durability,
             sloppy=self.sloppy,
             node_confirms=self.node_confirms,
-            request_id=new_request_id_bytes() if request_id is None else checked(request_id, UUID, "request_id").bytes,
+            request_id=(
+                new_request_id_bytes(self.nodes.clock_offset)
+                if request_id is None
+                else checked(request_id, UUID, "request_id").bytes
+            ),
             # The client can't know whether the caller has sent this id before.
-            retried=request_id is not None,
+            retried=not is_own,
+            may_be_first=None if is_own else True,
             ttl_ms=ttl_ms,
             expires_ms=expires_ms,
             context=context,
@@ -129,6 +135,14 @@ class Scope:
     def keep_token(self, token: bytes) -> None:
         if self.session and token:
             self.session.token = token
+
+    def note_written(self, timestamp: int) -> None:
+        if timestamp > self.nodes.last_seen:
+            self.nodes.last_seen = timestamp
+
+    def correct_clock(self, refusal: errors.ClientClock) -> None:
+        """The node's time counts as that of its answer's arrival, as nodes tolerate a late clock best."""
+        self.nodes.clock_offset, self.nodes.last_seen = offset_of(refusal.clock_ms), 0
 
     async def definitions(self) -> list[admin.KeyspaceDefinition]:
         call = Call(self, ADMIN + "ListKeyspaces", admin.ListKeyspacesRequest(), None, Repeat.READ)
@@ -148,6 +162,8 @@ def _deadline_ms(wait: float, stages: int) -> int:
 class Call:
     """One request with all its attempts. `options` must be the part of `request`, because attempts change it."""
 
+    _has_corrected_clock = _has_receipts = False
+
     def __init__(
         self,
         scope: Scope,
@@ -160,7 +176,7 @@ class Call:
         self._scope, self._path, self._request, self._options = scope, path, request, options
         self._repeat, self._key = repeat, key
         self._is_write = repeat is not Repeat.READ
-        # Only the node that saw its id recognizes the retry of a plain write.
+        # The node that saw its id recognizes the retry of a plain write soonest, and with any form of id.
         self._plain_write = options if isinstance(options, kv.WriteOptions) and repeat is not Repeat.ONCE else None
         timeout = min(scope.timeout, _WRITE_TIMEOUT_MAX) if self._is_write else scope.timeout
         if self._plain_write and self._plain_write.retried:
@@ -214,6 +230,8 @@ class Call:
             self._search.failed(self._address, error)
             self._address = ""
             return True
+        if self._repeat is Repeat.PLAIN and self._plain_write and await self._mend(self._plain_write, error):
+            return True
         if not (error.is_transient or isinstance(error, errors.Unconfirmed | errors.Unsupported)):
             return False
         self._search.failed(self._address, error)
@@ -222,7 +240,31 @@ class Call:
         self.unknown = error
         if isinstance(self._options, kv.WriteOptions):
             self._options.retried = True
-        return await self._may_repeat()
+            if self._repeat is Repeat.PLAIN and not self._has_receipts:
+                self._options.required_level = _PLAIN_RETRY_LEVEL
+        return self._repeat is not Repeat.NEVER
+
+    async def _mend(self, options: kv.WriteOptions, error: errors.Error) -> bool:
+        """Changes a write so that the next attempt does not meet `error`. Returns false if that is not allowed."""
+        if isinstance(error, errors.ClientClock) and options.HasField("last_seen"):
+            self._scope.correct_clock(error)
+            if options.retried or self._has_corrected_clock:
+                return False
+            self._has_corrected_clock = True
+        elif isinstance(error, errors.NotUpgraded) and options.required_level:
+            keyspace = await self._keyspace()
+            if keyspace.linearizable or keyspace.causal or keyspace.data_type:
+                options.required_level, self._has_receipts = 0, True
+                return True
+            if not self._scope.idempotent:
+                return False
+        elif isinstance(error, errors.OutcomeUnknown) and self._scope.idempotent:
+            self.unknown = error
+        else:
+            return False
+        options.request_id = new_request_id_bytes(self._scope.nodes.clock_offset)
+        options.retried, options.may_be_first, options.required_level = False, False, 0
+        return True
 
     def _has_stale_region(self) -> bool:
         """Whether a node has learned before the client that its region was removed."""
@@ -239,10 +281,11 @@ class Call:
 
     def _renew_id(self) -> None:
         """Nodes take an old id for that of a retry, which they may have forgotten."""
-        options = self._options
-        if isinstance(options, kv.WriteOptions) and options.request_id and not options.retried:
-            if age_of(options.request_id) > (_ID_AGE_MAX if self._address else _FIRST_ID_AGE_MAX):
-                options.request_id = new_request_id_bytes()
+        options, nodes = self._options, self._scope.nodes
+        if isinstance(options, kv.WriteOptions) and (request_id := options.request_id) and not options.retried:
+            if age_of(request_id, nodes.clock_offset) > (_ID_AGE_MAX if self._address else _FIRST_ID_AGE_MAX):
+                options.request_id = new_request_id_bytes(nodes.clock_offset)
+            options.last_seen = nodes.last_seen
 
     async def _attempt(self, address: str) -> bytes | errors.Error:
         if self._is_write and self._scope.renews_ids:
@@ -260,8 +303,7 @@ class Call:
         if second and self._path in _HEDGED and nodes.runtime.can_begin:
             address, answer = await HedgedRead(nodes, self._path, request, wait).send(address, second)
         elif second and self._is_watched() and nodes.runtime.can_begin:
-            write = WatchedWrite(nodes, self._path, request, wait)
-            answer = await write.send(address, self._search, self._is_known_safe, self._take_keyspaces)
+            answer = await WatchedWrite(nodes, self._path, request, wait).send(address, self._search)
         else:
             nodes.sent(address, request)
             answer = await nodes.runtime.call(address, self._path, request, wait)
@@ -275,36 +317,16 @@ class Call:
         return error
 
     def _is_watched(self) -> bool:
-        """Whether this may be a write that can leave a frozen node. Other writes take the cheaper, plain call."""
-        if not isinstance(self._options, kv.WriteOptions):
+        """Whether this is a write that leaves a frozen node before its attempt times out.
+
+        Watching costs a quarter more CPU, so the first attempt of a put in a plain or causal keyspace does without.
+        """
+        if not isinstance(self._options, kv.WriteOptions) or self._repeat is Repeat.NEVER:
             return False
-        return self._is_safe(self._scope.nodes.discovery.definitions.get(self._scope.keyspace)) is not False
-
-    def _is_safe(self, keyspace: admin.KeyspaceDefinition | None) -> bool | None:
-        """Whether a retry is safe after an unknown outcome. None if that depends on the missing `keyspace`."""
-        if self._repeat in (Repeat.ONCE, Repeat.NEVER):
-            return self._repeat is Repeat.ONCE
-        if self._scope.idempotent:
+        if self._repeat is Repeat.ONCE or self._options.retried or self._scope.idempotent:
             return True
-        if keyspace is None:
-            return None
-        return keyspace.linearizable or (
-            self._repeat is Repeat.IF_LINEARIZABLE_OR_DATA_TYPE and keyspace.data_type != ""
-        )
-
-    def _is_known_safe(self) -> bool | None:
-        return self._is_safe(self._definition)
-
-    def _take_keyspaces(self, answer: bytes) -> None:
-        """Keeps the settings for `_may_repeat`, which must agree with the decision to leave a node."""
-        with suppress(DecodeError):
-            for one in admin.ListKeyspacesResponse.FromString(answer).keyspaces:
-                if one.keyspace.name == self._scope.keyspace:
-                    self._definition = self._definition or one.keyspace
-
-    async def _may_repeat(self) -> bool:
-        is_safe = self._is_known_safe()
-        return bool(self._is_safe(await self._keyspace())) if is_safe is None else is_safe
+        keyspace = self._scope.nodes.discovery.definitions.get(self._scope.keyspace)
+        return keyspace is None or keyspace.linearizable or keyspace.data_type != ""
 
     async def _is_final(self, error: errors.Error) -> bool:
         """Whether `error` is the outcome of the whole request, although an earlier attempt may still be on its way.

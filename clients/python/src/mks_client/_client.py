@@ -59,8 +59,8 @@ class AsyncClient:
         token: An API token or a login token.
         timeout: The time for one request with all its retries.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
-        idempotent: Also retry plain puts, touches, deletes and batches after an unknown outcome. Such a retry may
-            overwrite a later write, or become a second sibling.
+        idempotent: If the retry of a put, touch, delete or batch can't tell whether it took effect, send it again as
+            a new write. That may overwrite a later write, or become a second sibling.
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         region: The region that the client stays in, if the cluster has regions. None: that of the first of `addresses`
             that answers.

@@ -46,6 +46,7 @@ async def apply(
     async with scope.turn(options):
         done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, request, options, Repeat.ONCE, key))
         scope.keep_token(done.session)
+        scope.note_written(done.written)
     # Only a linearizable keyspace has revisions. Nodes up to 0.4.0 also answer in the others, from one owner's state.
     if question is not None and not done.revision:
         error = errors.Invalid(

@@ -22,7 +22,7 @@ async def send_put(
 ) -> kv.WriteResponse:
     request = kv.PutRequest(key=key, value=value, options=options)
     if condition is None:
-        return await _write(scope, "Put", request, request, Repeat.IF_LINEARIZABLE)
+        return await _write(scope, "Put", request, request, Repeat.PLAIN)
     # Only linearizable keyspaces take conditions, so a retry is safe in any keyspace.
     conditional = kv.PutIfRequest(put=request, condition=condition)
     return await _write(scope, "PutIf", conditional, conditional.put, Repeat.ONCE)
@@ -32,15 +32,14 @@ async def put_keeping_ttl(
     scope: Scope, key: kv.Key, value: bytes, options: kv.WriteOptions, condition: kv.Condition | None
 ) -> Written:
     request = kv.PutKeepingTtlRequest(put=kv.PutRequest(key=key, value=value, options=options), condition=condition)
-    repeat = Repeat.IF_LINEARIZABLE if condition is None else Repeat.ONCE
+    repeat = Repeat.PLAIN if condition is None else Repeat.ONCE
     return written_of(await _write(scope, "PutKeepingTtl", request, request.put, repeat))
 
 
 async def touch(scope: Scope, key: kv.Key, options: kv.WriteOptions) -> bool:
     request = kv.TouchRequest(key=key, options=options)
     try:
-        # An attempt that was stuck would give its lifetime to a later value.
-        await _write(scope, "Touch", request, request, Repeat.IF_LINEARIZABLE)
+        await _write(scope, "Touch", request, request, Repeat.PLAIN)
     except errors.NotFound:
         return False
     return True
@@ -49,7 +48,7 @@ async def touch(scope: Scope, key: kv.Key, options: kv.WriteOptions) -> bool:
 async def delete(scope: Scope, key: kv.Key, options: kv.WriteOptions, condition: kv.Condition | None) -> Written:
     request = kv.DeleteRequest(key=key, options=options)
     if condition is None:
-        response = await _write(scope, "Delete", request, request, Repeat.IF_LINEARIZABLE_OR_DATA_TYPE)
+        response = await _write(scope, "Delete", request, request, Repeat.PLAIN)
         if response.overruled:
             raise overruled()
         return written_of(response)
@@ -68,6 +67,7 @@ async def _write(
         answer = await write_key(scope, KV + method, request, write.options, repeat, write.key)
         response = kv.WriteResponse.FromString(answer)
         scope.keep_token(response.session)
+        scope.note_written(response.written)
     return response
 
 

@@ -146,6 +146,14 @@ class ClockOff(Error):
     retry = "other node"
 
 
+class ClientClock(Error):
+    """The time in the request id is too far from the node's. The client corrects the ids that it makes itself."""
+
+    reason = "CLIENT_CLOCK"
+    clock_ms: int = 0
+    """The node's time, in Unix milliseconds."""
+
+
 class BadContext(Error):
     """The context is of another key or cluster, or the keyspace takes none."""
 
@@ -201,7 +209,7 @@ class ConditionFailed(Error):
 
 
 class OutcomeUnknown(Error):
-    """A client or a node repeated a write too late to learn the outcome of its earlier attempt."""
+    """A retry can't tell whether an earlier attempt took effect, and has changed nothing itself."""
 
     reason = "OUTCOME_UNKNOWN"
     may_have_happened = True

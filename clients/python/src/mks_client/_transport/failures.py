@@ -23,6 +23,8 @@ def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> e
     error.reason, error.acks, error.needed, error.owners = detail.reason, detail.acks, detail.needed, detail.owners
     # An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
     error.may_have_happened = is_write and (kind.may_have_happened or kind is errors.Error)
+    if isinstance(error, errors.ClientClock):
+        error.clock_ms = detail.clock_ms
     if isinstance(error, errors.ConditionFailed):
         found = kv.GetResponse(version=detail.current if detail.HasField("current") else None)
         error.current, error.value_omitted = record_of(key or kv.Key(), found), detail.value_omitted

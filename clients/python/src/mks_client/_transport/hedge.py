@@ -7,7 +7,7 @@ from functools import partial
 import grpc
 
 from .nodes import PROBE_PERIOD, Nodes, Search
-from .runtime import ADMIN, SILENT, Failure, now
+from .runtime import SILENT, Failure, now
 from .speed import DOWN_AFTER, State
 
 # The seconds between two looks of a waiting write at its node.
@@ -83,17 +83,9 @@ class HedgedRead(_Attempt):
 
 
 class WatchedWrite(_Attempt):
-    """One attempt of a write. It ends early with an unknown outcome if its node freezes and a retry is safe."""
+    """One attempt of a write. It ends early with an unknown outcome if its node freezes."""
 
-    async def send(
-        self,
-        address: str,
-        search: Search,
-        may_repeat: Callable[[], bool | None],
-        take_keyspaces: Callable[[bytes], None],
-    ) -> bytes | Failure:
-        """`may_repeat` returns None until `take_keyspaces` has got the settings that decide it."""
-        asked: set[str] = set()
+    async def send(self, address: str, search: Search) -> bytes | Failure:
         try:
             self._ask(address, self._began, self._take)
             # The call ends by its own timeout, and only it knows whether it was sent. The waits are counted, so that a
@@ -101,13 +93,8 @@ class WatchedWrite(_Attempt):
             for _ in range(math.ceil((self._end - self._began + DOWN_AFTER) / _WATCH_PERIOD)):
                 if await self._answered.wait(_WATCH_PERIOD) or self._answers:
                     break
-                if (is_safe := may_repeat()) is False or not (other := self._way_out(address, search)):
-                    continue
-                if is_safe:
+                if self._way_out(address, search):
                     return self._answers[0][1] if self._answers else _FROZEN
-                if other not in asked:
-                    asked.add(other)
-                    self._look_up(other, take_keyspaces)
             return self._answers[0][1] if self._answers else SILENT
         finally:
             self._cancel()
@@ -120,13 +107,3 @@ class WatchedWrite(_Attempt):
         other = search.stand_in() if nodes.speeds[address].is_suspected(time) else None
         # A stopping node refuses probes at once, but still answers the writes that it has begun.
         return other if is_frozen and time - self._began >= DOWN_AFTER else None
-
-    def _look_up(self, address: str, take: Callable[[bytes], None]) -> None:
-        """Asks in the background, because the write may still get its answer."""
-
-        def ended(answer: bytes | Failure, _headers: object) -> None:
-            if not isinstance(answer, Failure):
-                take(answer)
-
-        timeout = max(_WATCH_PERIOD, self._end - now())
-        self._cancels.append(self._nodes.runtime.begin(address, ADMIN + "ListKeyspaces", b"", timeout, ended))

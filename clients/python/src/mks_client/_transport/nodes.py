@@ -85,6 +85,10 @@ class Nodes:
         """The updates that have lost their first attempt."""
         self.lookups = Windows(runtime, 1)
         """The lookups of a keyspace's data type. The first one serves the others."""
+        self.clock_offset = 0.0
+        """The seconds by which the nodes' clocks are ahead, if a node has refused a request id for its time."""
+        self.last_seen = 0
+        """The highest timestamp of the writes that nodes have acknowledged."""
         self.receivers: OrderedDict[bytes, str] = OrderedDict()
         """The node that got each request id which the caller may send again."""
         self.named_regions: OrderedDict[bytes, str] = OrderedDict()
