@@ -154,6 +154,13 @@ export class ClockOff extends MksError {
   override isTransient = true;
 }
 
+/** The time in the request id is too far from the node's. The client corrects the ids that it makes itself. */
+export class ClientClock extends MksError {
+  override readonly reason = "CLIENT_CLOCK";
+  /** The node's time, in Unix milliseconds. */
+  declare clockMs: number;
+}
+
 /** The context is of another key or cluster, or the keyspace takes none. */
 export class BadContext extends MksError {
   override readonly reason = "BAD_CONTEXT";
@@ -200,7 +207,7 @@ export class ConditionFailed extends MksError {
   valueOmitted = false;
 }
 
-/** A client or a node repeated a write too late to learn the outcome of its earlier attempt. */
+/** A retry can't tell whether an earlier attempt took effect, and has changed nothing itself. */
 export class OutcomeUnknown extends MksError {
   override readonly reason = "OUTCOME_UNKNOWN";
   override mayHaveHappened = true;

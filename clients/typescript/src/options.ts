@@ -114,8 +114,8 @@ export interface RequestDefaults extends Quorums {
   /** The time for one request with all its retries. Default: 20,000. */
   timeoutMs?: number | undefined;
   /**
-   * Allows retries of plain puts, touches, deletes and batches on any node after an unknown outcome. Such a write may
-   * take effect twice, and so overwrite a later write or leave a sibling.
+   * If the retry of a put, touch, delete or batch can't tell whether it took effect, sends it again as a new write. It
+   * may then take effect twice, and so overwrite a later write or leave a sibling.
    */
   idempotent?: boolean | undefined;
   /**

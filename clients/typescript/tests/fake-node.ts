@@ -13,10 +13,14 @@ type Call = grpc.ServerDuplexStream<Buffer, Uint8Array>;
 /** The failure of a call without a reason, which looks like a broken connection. */
 export const BROKEN = Object.assign(new Error("reset"), { code: grpc.status.UNAVAILABLE });
 
+/** The time in each refusal, which is far from that of the client. */
+export const CLOCK_MS = 1_000_000_000_000;
+
 export function refusal(reason: string, message = "refused", cause = kv.ErrorCause.ERROR_CAUSE_UNSPECIFIED): Error {
   const status = new BinaryWriter().tag(3, WireType.LengthDelimited).fork();
   status.tag(1, WireType.LengthDelimited).string("type.googleapis.com/mks.v1.ErrorDetail");
-  status.tag(2, WireType.LengthDelimited).bytes(encoded(kv.ErrorDetail, { reason, message, cause })).join();
+  const detail = encoded(kv.ErrorDetail, { reason, message, cause, clockMs: BigInt(CLOCK_MS) });
+  status.tag(2, WireType.LengthDelimited).bytes(detail).join();
   const metadata = new grpc.Metadata();
   metadata.set("grpc-status-details-bin", Buffer.from(status.finish()));
   return Object.assign(new Error("refused"), { code: grpc.status.FAILED_PRECONDITION, metadata });

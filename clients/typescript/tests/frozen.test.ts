@@ -66,8 +66,7 @@ class Scene {
   #serve(node: FakeNode): void {
     node.handle("Admin/ListKeyspaces", (_, call) => {
       this.lookups.push(node);
-      if (this.refused === "ListKeyspaces") call.emit("error", refusal("FORBIDDEN"));
-      else call.write(encoded(admin.ListKeyspacesResponse, { keyspaces: KEYSPACES }), () => call.end());
+      call.write(encoded(admin.ListKeyspacesResponse, { keyspaces: KEYSPACES }), () => call.end());
     });
     for (const [method, type] of Object.entries(WRITES)) {
       const answer = method === "Batch" ? encoded(kv.BatchResponse, { results: [{ written: {} }] }) : Buffer.of();
@@ -85,22 +84,22 @@ class Scene {
   }
 }
 
-test("a repeatable write leaves a frozen node", async () => {
-  const cases: [string, (client: Client) => Promise<unknown>, number][] = [
-    ["counters", (client) => client.apply("k", "add 1"), 0],
-    ["counters", (client) => client.delete("k"), 1],
-    ["linearizable", (client) => client.put("k", "v"), 1],
-    ["linearizable", (client) => client.putMany([["k", "v"]]), 1],
-    ["plain", (client) => client.options({ idempotent: true }).put("k", "v"), 0],
+test("a write leaves a frozen node", async () => {
+  const cases: [string, (client: Client) => Promise<unknown>][] = [
+    ["counters", (client) => client.apply("k", "add 1")],
+    ["counters", (client) => client.delete("k")],
+    ["linearizable", (client) => client.put("k", "v")],
+    ["plain", (client) => client.putMany([["k", "v"]])],
+    ["plain", (client) => client.put("k", "v")],
   ];
-  for (const [keyspace, write, lookups] of cases) {
+  for (const [keyspace, write] of cases) {
     using scene = await Scene.start(keyspace);
     await write(scene.client);
     const [attempt, retry] = scene.writes;
     assert.ok(retry.node === scene.other);
     assert.deepEqual(retry.options?.requestId, attempt.options?.requestId);
     assert.equal(scene.writes.map(({ options }) => options?.retried).join(), "false,true");
-    assert.ok(scene.lookups.length === lookups && !scene.lookups.includes(attempt.node));
+    assert.equal(scene.lookups.length, 0);
     await eventually("the first call is cancelled", () => scene.held?.cancelled === true);
   }
 });
@@ -110,17 +109,6 @@ test("a refused retry does not hide the attempt that has left a frozen node", as
   scene.refused = "Apply";
   await assert.rejects(scene.client.apply("k", "add 1"), { name: "NoAnswer", mayHaveHappened: true });
   assert.equal(scene.writes.length, 2);
-});
-
-test("a put waits for its frozen node unless another node tells that a retry is safe", async () => {
-  for (const keyspace of ["plain", "linearizable"]) {
-    using scene = await Scene.start(keyspace);
-    if (keyspace === "linearizable") scene.refused = "ListKeyspaces";
-    const write = scene.client.put("k", "v");
-    await eventually("the keyspace is looked up", () => scene.lookups.length > 0);
-    await scene.assertStays(write);
-    assert.ok(scene.lookups.length === 1 && scene.lookups[0] === scene.other);
-  }
 });
 
 test("a range delete waits for its frozen node", async () => {
@@ -139,10 +127,11 @@ test("a write stays with a slow node that answers probes, and with a frozen one 
 test("a signal or closing ends a write that waits for a frozen node", async () => {
   for (const isAborted of [true, false]) {
     using scene = await Scene.start("plain");
+    scene.freezes = "all";
     const stop = new AbortController();
     const write = scene.client.put("k", "v", { signal: stop.signal });
     const ended = isAborted ? assert.rejects(write, /enough/) : assert.rejects(write, errors.NoAnswer);
-    await eventually("the keyspace is looked up", () => scene.lookups.length > 0);
+    await eventually("a node has the write", () => scene.held !== undefined);
     if (isAborted) stop.abort(new Error("enough"));
     else scene.client.close();
     await ended;

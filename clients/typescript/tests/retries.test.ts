@@ -2,9 +2,11 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { Client, errors } from "mks-client";
 import { eventually, PATIENT, test } from "./cluster.js";
-import { admin, BROKEN, encoded, FakeNode, kv, refusal } from "./fake-node.js";
+import { admin, BROKEN, CLOCK_MS, encoded, FakeNode, kv, refusal } from "./fake-node.js";
 
-const WRITTEN = encoded(kv.WriteResponse, { acks: 2 });
+const WRITTEN = encoded(kv.WriteResponse, { acks: 2, written: 7n });
+
+const optionsOf = (request: Buffer) => kv.PutRequest.decode(request).options ?? assert.fail();
 
 test("each reason of a read or a write has a class that agrees with the manual", async () => {
   const table = readFileSync("../../docs/errors.md", "utf8").split("| `EXISTS`")[0];
@@ -17,17 +19,52 @@ test("each reason of a read or a write has a class that agrees with the manual",
   }
 });
 
-test("a plain put with an unknown outcome is repeated only if the caller allows it", async () => {
+test("a plain put is retried, and sent as a new write only if the caller allows it", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, PATIENT);
-  const requests = node.answer("Kv/Put", refusal("BUSY"), BROKEN, BROKEN, WRITTEN);
+  const unknown = refusal("OUTCOME_UNKNOWN");
+  const requests = node.answer("Kv/Put", WRITTEN, refusal("BUSY"), BROKEN, unknown, unknown, WRITTEN);
+  await client.put("k", "v");
   const error = await client.put("k", "v").catch((error) => error);
-  assert.ok(error instanceof errors.NoAnswer && error.mayHaveHappened);
+  assert.ok(error instanceof errors.OutcomeUnknown && error.mayHaveHappened);
   assert.match(error.requestId ?? "", /^\w{8}-\w{4}-7\w{3}-[89ab]\w{3}-\w{12}$/);
   await client.options({ idempotent: true }).put("k", "v", { requestId: error.requestId });
-  const sent = requests.map((request) => kv.PutRequest.decode(request).options);
-  assert.equal(sent.map((options) => options?.retried).join(), "false,false,true,true");
-  assert.equal(new Set(sent.slice(1).map((options) => options?.requestId.toString("hex"))).size, 1);
+  const sent = requests.map(optionsOf);
+  assert.equal(sent.map(({ retried }) => +retried).join(), "0,0,0,1,1,0");
+  assert.equal(sent.map(({ mayBeFirst }) => +mayBeFirst).join(), "0,0,0,0,1,0");
+  assert.equal(sent.map(({ requiredLevel }) => requiredLevel).join(), "0,0,0,9,0,0");
+  assert.equal(sent.map(({ lastSeen }) => lastSeen).join(), "0,7,7,7,,7");
+  const [first, ...later] = sent.slice(2).map(({ requestId }) => requestId);
+  assert.equal(later.map((id) => id.equals(first)).join(), "true,true,false");
+});
+
+test("before the upgrade, a put is retried only in a keyspace that recognizes it", async () => {
+  for (const [keyspace, idempotent, third] of [
+    [{}, false, undefined],
+    [{}, true, "false 0"],
+    [{ causal: true }, false, "true 0"],
+    [{ linearizable: true }, true, "true 0"],
+  ] as const) {
+    using node = await FakeNode.start(keyspace);
+    using client = new Client(node.address, { ...PATIENT, idempotent });
+    const requests = node.answer("Kv/Put", BROKEN, refusal("NOT_UPGRADED"), WRITTEN);
+    await (third ? client.put("k", "v") : assert.rejects(client.put("k", "v"), errors.NoAnswer));
+    assert.equal(requests.map(optionsOf).map(({ retried, requiredLevel }) => `${retried} ${requiredLevel}`)[2], third);
+  }
+});
+
+test("a client with a wrong clock adopts that of the node", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  const began = Date.now();
+  const requests = node.answer("Kv/Put", WRITTEN, refusal("CLIENT_CLOCK"), WRITTEN);
+  for (const value of "abc") await client.put("k", value);
+  const sent = requests.slice(2).map(optionsOf);
+  assert.equal(sent.map(({ lastSeen, retried }) => `${lastSeen} ${retried}`).join(), "0 false,7 false");
+  for (const { requestId } of sent) assert.ok(Math.abs(requestId.readUIntBE(0, 6) - CLOCK_MS) <= Date.now() - began);
+  const refused = node.answer("Kv/Put", refusal("CLIENT_CLOCK"));
+  await assert.rejects(client.put("k", "v"), { name: "ClientClock", mayHaveHappened: false });
+  assert.equal(refused.length, 2);
 });
 
 test("a write that is stuck holds back those beyond its window, which get their ids when they are sent", async () => {
@@ -101,11 +138,16 @@ test("a batch keeps its successes, and sends only the last postponed item of a k
   assert.deepEqual(await outcomes("a", "b", "c"), ["ValueRefused", "NoAnswer", "written"]);
   node.answer("Kv/Batch", BROKEN, results("VALUE_REFUSED", ""));
   assert.deepEqual(await outcomes("a", "b"), ["NoAnswer", "written"]);
+  node.answer("Kv/Batch", results("VALUE_REFUSED", "CLIENT_CLOCK", "CLIENT_CLOCK"), results("", ""));
+  assert.deepEqual(await outcomes("a", "b", "b"), ["ValueRefused", "written", "written"]);
+  node.answer("Kv/Batch", BROKEN, results("OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", ""), results(""));
+  const repeated = await client.options({ idempotent: true }).batch([..."aba"].map((put) => ({ put, value: "v" })));
+  assert.equal(repeated.map((result) => result instanceof errors.OutcomeUnknown).join(), "true,false,false");
   node.answer("Kv/Batch", results("", "TOO_LARGE"));
   await assert.rejects(client.deleteMany(["a", "b"]), { name: "BatchIncomplete", mayHaveHappened: true });
 });
 
-test("a write that can't be repeated stays out of the stream", async () => {
+test("a plain write stays out of the stream unless it is idempotent", async () => {
   using node = await FakeNode.start();
   using client = new Client(node.address, { ...PATIENT, idempotent: true });
   node.answer("Kv/Put", WRITTEN);

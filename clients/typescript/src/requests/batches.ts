@@ -14,12 +14,14 @@ import {
 import { EMPTY, type Written, writtenOf } from "../entries.js";
 import {
   BatchIncomplete,
+  ClientClock,
   ClockOff,
   ConditionFailed,
   InspectorFailed,
   MksError,
   NoAnswer,
   NoOwner,
+  OutcomeUnknown,
   ValueRefused,
 } from "../errors.js";
 import * as kv from "../generated/mks/v1/kv.js";
@@ -129,10 +131,16 @@ export async function batch(scope: Scope, items: (BatchPut | BatchDelete)[], ttl
 }
 
 /** Sends a batch. Items that changed nothing and may succeed later, as after `Busy`, go into a further batch. */
-async function writePart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
+async function writePart(given: Scope, writes: Write[], ttl: Ttl): Promise<void> {
+  // As a new write, an item could fail its condition because of its own first attempt.
+  const scope = writes.some(({ condition }) => condition) ? { ...given, idempotent: false } : given;
   const end = now() + scope.timeoutMs;
   const backoff = new Backoff();
   await sendInTurn(scope, writes, ttl);
+  for (const Class of scope.idempotent ? [ClientClock, OutcomeUnknown] : [ClientClock]) {
+    const failed = failedWith(Class, writes);
+    if (failed.length > 0) await sendAnew({ ...scope, timeoutMs: Math.max(end - now(), RESEND_TIME_MIN) }, failed, ttl);
+  }
   if (!writes.some(isPostponed)) return;
   // Only the last item of a key is sent again. An earlier one would overwrite the later ones.
   const last = [...new Map(writes.map((write) => [keyId(write.item.key), write])).values()];
@@ -141,12 +149,33 @@ async function writePart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void>
     const hurried = { ...scope, timeoutMs: end - now() - pause };
     if (hurried.timeoutMs < RESEND_TIME_MIN) return;
     await scope.nodes.sleep(pause, scope.signal);
-    try {
-      await sendInTurn(hurried, again, ttl);
-    } catch (caught) {
-      for (const write of again) write.result = ownError(scope, caught);
-    }
+    await sendAnew(hurried, again, ttl);
   }
+}
+
+/** Sends items as a new batch. A refusal does not replace an unknown outcome. */
+async function sendAnew(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
+  const unknown = writes.filter(mayBeWritten).map((write) => [write, write.result] as const);
+  try {
+    await sendInTurn(scope, writes, ttl);
+  } catch (caught) {
+    for (const write of writes) write.result = ownError(scope, caught);
+  }
+  for (const [write, earlier] of unknown) if (earlier && !mayBeWritten(write)) write.result = earlier;
+}
+
+/** The items with this error, except those that could overwrite a later item of their key. */
+function failedWith(Class: new () => MksError, writes: Write[]): Write[] {
+  if (!writes.some(({ result }) => result instanceof Class)) return [];
+  const last = new Map<string, number>();
+  for (const [at, write] of writes.entries()) {
+    if (mayBeWritten(write) && !(write.result instanceof Class)) last.set(keyId(write.item.key), at);
+  }
+  return writes.filter(({ item, result }, at) => result instanceof Class && at > (last.get(keyId(item.key)) ?? -1));
+}
+
+function mayBeWritten({ result }: Write): boolean {
+  return !(result instanceof MksError) || result.mayHaveHappened;
 }
 
 function sendInTurn(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
@@ -183,6 +212,8 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
       const answer = written ? writtenOf(written) : errorOf(error, { isWrite: true, key: write.item.key });
       const result = written?.overruled ? overruled() : answer;
       write.result = result;
+      scope.nodes.clock.noteWritten(written?.written);
+      if (result instanceof ClientClock) scope.nodes.clock.correct(result.clockMs);
       if (isStopped(result)) stopped.set(write, (stopped.get(write) ?? 0) + 1);
       if (!(result instanceof MksError) || (options.retried && result instanceof ConditionFailed)) open.delete(at);
       else if (result.mayHaveHappened && result.isTransient) unknown ??= result;

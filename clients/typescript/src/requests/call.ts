@@ -1,19 +1,18 @@
 // Sends a request, and sends it again for as long as that is safe.
 //
-// After an attempt whose outcome is unknown, a write keeps its request id. It is repeated only if nodes recognize that
-// id through any node, or if the caller has allowed it. A write that may be repeated does not wait for a frozen node.
+// After an attempt whose outcome is unknown, a write keeps its request id, by which any node recognizes the retry. So it
+// does not wait for a frozen node. Only with `idempotent` may a write then be sent again as a new one.
 
 import * as errors from "../errors.js";
-import type { KeyspaceDefinition, ListKeyspacesResponse } from "../generated/mks/v1/admin.js";
+import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { ErrorCause } from "../generated/mks/v1/kv.js";
 import { Failure } from "../transport/failures.js";
-import { type WayOut, watchedWrite } from "../transport/hedge.js";
+import { watchedWrite } from "../transport/hedge.js";
 import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
-import type { Cancel } from "../waiting.js";
-import { inTurn, inWindow, ownError, regionOf, renewRequestId, type Scope, uuidText } from "./scope.js";
+import { inTurn, inWindow, newRequestId, ownError, regionOf, renewRequestId, type Scope, uuidText } from "./scope.js";
 
 /** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
 const WRITE_TIMEOUT_MAX = 300_000;
@@ -22,16 +21,17 @@ const ANSWER_MARGIN_MAX = 500;
 const LOOKUP_TIMEOUT = 3_000;
 /** A write that nodes have only declined gets a new id when its own is this old. */
 const ID_AGE_MAX = 1_000;
+/** Below this level, a node would take the retry of a plain write for a new write. */
+const PLAIN_RETRY_LEVEL = 9;
 
 /**
  * When a request may be sent again after an attempt with an unknown outcome.
  *
  * - `read`: always, because it changes nothing.
  * - `deduplicated`: always, because it takes effect once.
- * - `plain write`: in a linearizable keyspace, or with the option `idempotent`.
- * - `plain delete`: also in the keyspace of a data type.
+ * - `plain write`: likewise, except in a plain keyspace of a cluster that is not fully upgraded.
  */
-export type Repeat = "read" | "deduplicated" | "plain write" | "plain delete" | "never";
+export type Repeat = "read" | "deduplicated" | "plain write" | "never";
 
 export interface Plan<Request, Response> {
   method: Method<Request, Response>;
@@ -56,11 +56,7 @@ export function send<Request, Response>(scope: Scope, plan: Plan<Request, Respon
 
 /** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */
 export async function definitionOf(scope: Scope): Promise<KeyspaceDefinition | undefined> {
-  const listed = await new Call(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" }).send();
-  return definitionIn(listed, scope);
-}
-
-function definitionIn({ keyspaces }: ListKeyspacesResponse, scope: Scope): KeyspaceDefinition | undefined {
+  const { keyspaces } = await new Call(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" }).send();
   return keyspaces.find(({ keyspace }) => keyspace?.name === scope.keyspace)?.keyspace;
 }
 
@@ -78,8 +74,9 @@ export class Call<Request, Response> {
   /** The error of the latest attempt that may have taken effect. */
   #unknown: errors.MksError | undefined;
   #definition: Promise<KeyspaceDefinition | undefined> | undefined;
-  /** The settings that a node has told during an attempt. They decide both on leaving a node and on the retry. */
-  #toldDefinition: KeyspaceDefinition | undefined;
+  /** Whether the keyspace is known to store request ids, so that it recognizes a retry at any level. */
+  #hasReceipts = false;
+  #hasCorrectedClock = false;
 
   constructor(scope: Scope, plan: Plan<Request, Response>) {
     const { nodes, timeoutMs, signal } = scope;
@@ -124,12 +121,16 @@ export class Call<Request, Response> {
       this.#link = undefined;
       return true;
     }
+    if (this.#write && this.#plan.repeat === "plain write" && (await this.#mend(this.#write, error))) return true;
     if (!nodes.mayServeAfter(error, keyspace)) return false;
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
     this.#unknown = error;
     if (this.#write) this.#write.retried = true;
-    return this.#isSafe(this.#toldDefinition) ?? this.#isSafe(await this.#lookUpKeyspace()) ?? false;
+    if (this.#write && this.#plan.repeat === "plain write" && !this.#hasReceipts) {
+      this.#write.requiredLevel = PLAIN_RETRY_LEVEL;
+    }
+    return this.#plan.repeat !== "never";
   }
 
   /** Makes the next requests avoid the node of the last attempt. */
@@ -137,37 +138,35 @@ export class Call<Request, Response> {
     if (this.#link) this.#scope.nodes.leave(this.#link);
   }
 
-  /** Whether a retry is safe after an unknown outcome. Undefined if that depends on the missing `definition`. */
-  #isSafe(definition: KeyspaceDefinition | undefined): boolean | undefined {
-    const { repeat } = this.#plan;
-    if (repeat === "never") return false;
-    if (repeat === "deduplicated" || this.#scope.idempotent) return true;
-    return definition && Boolean(definition.linearizable || (repeat === "plain delete" && definition.dataType));
+  /** Changes a write so that the next attempt does not meet `error`. Returns false if that is not allowed. */
+  async #mend(write: kv.WriteOptions, error: errors.MksError): Promise<boolean> {
+    const { nodes, idempotent } = this.#scope;
+    if (error instanceof errors.ClientClock && write.lastSeen !== undefined) {
+      nodes.clock.correct(error.clockMs);
+      if (write.retried || this.#hasCorrectedClock) return false;
+      this.#hasCorrectedClock = true;
+    } else if (error instanceof errors.NotUpgraded && write.requiredLevel > 0) {
+      const keyspace = await this.#lookUpKeyspace();
+      this.#hasReceipts = Boolean(keyspace?.linearizable || keyspace?.causal || keyspace?.dataType);
+      write.requiredLevel = 0;
+      if (this.#hasReceipts || !idempotent) return this.#hasReceipts;
+    } else if (error instanceof errors.OutcomeUnknown && idempotent) {
+      this.#unknown = error;
+    } else {
+      return false;
+    }
+    Object.assign(write, { requestId: newRequestId(this.#scope), retried: false, mayBeFirst: false, requiredLevel: 0 });
+    return true;
   }
 
-  #wayOut(): WayOut {
-    return {
-      standIn: (current) => this.#search.standIn(current),
-      mayRepeat: () => this.#isSafe(this.#toldDefinition),
-      lookUp: (link) => this.#askForDefinition(link),
-    };
-  }
-
-  #askForDefinition(link: Link): Cancel {
-    return link.begin(Admin.listKeyspaces, Admin.listKeyspaces.encode({}), (answer) => {
-      if (answer instanceof Failure) return;
-      this.#toldDefinition ??= definitionIn(answer, this.#scope);
-    });
-  }
-
-  /** The id of a plain write, if the caller knows it. Only the node that saw that id recognizes a retry. */
+  /** The id of a plain write, if the caller knows it. The node that saw that id recognizes a retry soonest. */
   #idToRemember(): string | undefined {
     return this.#write?.retried && this.#plan.repeat !== "deduplicated" ? uuidText(this.#write.requestId) : undefined;
   }
 
   /**
-   * A write that can't be repeated stays out of `Kv.Session`. A node that stops ends that stream with an error, and
-   * grpc-js then drops the last results. So every rolling restart would leave writes with unknown outcomes.
+   * A plain write stays out of `Kv.Session`. A node that stops ends that stream with an error, and grpc-js then drops the
+   * last results. So every rolling restart would cause retries, which fail on a key that others write too.
    */
   #method(): Method<Request, Response> {
     const { method, repeat } = this.#plan;
@@ -205,13 +204,14 @@ export class Call<Request, Response> {
     }
     // Nodes take an old id for that of a retry, which they may have forgotten. No attempt has had an effect yet.
     if (this.#write?.requestId.length && !this.#write.retried) {
-      renewRequestId(this.#write.requestId, this.#link && ID_AGE_MAX);
+      renewRequestId(this.#scope, this.#write.requestId, this.#link && ID_AGE_MAX);
+      this.#write.lastSeen = nodes.clock.lastSeen;
     }
     this.#link = link;
     let answer: Response | Failure = await (second && method.isHedged
       ? nodes.hedges.read([link, second], method, request, wait, signal)
       : this.#write && repeat !== "never"
-        ? watchedWrite(link, method, request, wait, signal, this.#wayOut())
+        ? watchedWrite(link, method, request, wait, signal, (current) => this.#search.standIn(current))
         : link.call(method, request, wait, signal));
     const absence = answer instanceof Failure && answer.detail?.reason === "NOT_FOUND" ? answer.detail : undefined;
     if (absent && absence) answer = absent(absence);
@@ -222,6 +222,7 @@ export class Call<Request, Response> {
       return error;
     }
     this.effectiveAttempts++;
+    if (this.#write) nodes.clock.noteWritten((answer as { written?: bigint } | undefined)?.written);
     const token = (absence ?? (answer as { session?: Buffer } | undefined))?.session;
     if (session && token?.length) session.token = token;
     return answer;

@@ -70,7 +70,7 @@ export async function remove(scope: Scope, key: kv.Key, given: DeleteOptions): P
   const condition = toCondition(given);
   const written = await (condition
     ? send(scope, { method: Kv.deleteIf, request: { delete: plain, condition }, repeat: "deduplicated", ...plain })
-    : send(scope, { method: Kv.delete, request: plain, repeat: "plain delete", ...plain }));
+    : send(scope, { method: Kv.delete, request: plain, repeat: "plain write", ...plain }));
   if (written.overruled) throw overruled();
   return written;
 }

@@ -85,9 +85,11 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
     durability: toDurability(scope),
     sloppy: scope.sloppy ?? false,
     nodeConfirms: scope.nodeConfirms ?? 0,
-    requestId: options.requestId ? uuidBytes(options.requestId) : newRequestId(),
+    requestId: options.requestId ? uuidBytes(options.requestId) : newRequestId(scope),
     // The client can't know whether the caller has sent this id before.
     retried: options.requestId !== undefined,
+    mayBeFirst: options.requestId !== undefined,
+    lastSeen: undefined,
     ttlMs: toTtl(options),
     expiresMs: toExpiry(options),
     context: toContext(options),
@@ -99,16 +101,16 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
 }
 
 /** Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before. */
-function newRequestId(): Buffer {
+export function newRequestId(scope: Scope): Buffer {
   const id = uuidBytes(randomUUID());
-  renewRequestId(id);
+  renewRequestId(scope, id);
   id.writeUInt8(0x70 | (id.readUInt8(6) & 0x0f), 6);
   return id;
 }
 
 /** Sets the time in a UUIDv7 to now, if it is at least `ageMin` old. */
-export function renewRequestId(id: Buffer, ageMin = -Infinity): void {
-  const time = Date.now();
+export function renewRequestId({ nodes }: Scope, id: Buffer, ageMin = -Infinity): void {
+  const time = nodes.clock.now();
   if (time - id.readUIntBE(0, 6) >= ageMin) id.writeUIntBE(time, 0, 6);
 }
 

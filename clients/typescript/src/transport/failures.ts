@@ -89,6 +89,7 @@ export function errorOf(detail = kv.ErrorDetail.create(), { isWrite = false, key
   Object.assign(error, { reason, acks, needed, owners });
   // An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
   error.mayHaveHappened = isWrite && (error.mayHaveHappened || Class === errors.MksError);
+  if (error instanceof errors.ClientClock) error.clockMs = Number(detail.clockMs);
   if (error instanceof errors.ConditionFailed) {
     error.current = entryOf(key ?? kv.Key.create(), { version: detail.current });
     error.valueOmitted = detail.valueOmitted;

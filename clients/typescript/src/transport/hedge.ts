@@ -22,24 +22,17 @@ function isFrozen(link: Link, time: number): boolean {
   return link.speed.state(time) === State.Down;
 }
 
-/** What a write needs in order to leave its node. */
-export interface WayOut {
-  /** A node besides `current` that answers. */
-  standIn(current: Link): Link | undefined;
-  /** Whether a retry is safe. Undefined until a lookup has told that. */
-  mayRepeat(): boolean | undefined;
-  /** Asks in the background, because the write may still get its answer. */
-  lookUp(link: Link): Cancel;
-}
-
-/** One attempt of a write. It ends early with an unknown outcome if its node freezes and a retry is safe. */
+/**
+ * One attempt of a write. It ends early with an unknown outcome if its node freezes, and `standIn` names another node
+ * that answers.
+ */
 export async function watchedWrite<Request, Response>(
   link: Link,
   method: Method<Request, Response>,
   request: Request,
   timeout: number,
   signal: AbortSignal | undefined,
-  wayOut: WayOut,
+  standIn: (current: Link) => Link | undefined,
 ): Promise<Response | Failure> {
   const began = now();
   const answered = new Flag();
@@ -48,26 +41,19 @@ export async function watchedWrite<Request, Response>(
     outcome = answer;
     answered.set();
   });
-  let lookups: Map<Link, Cancel> | undefined;
   try {
     while (!(await answered.wait(Math.min(WATCH_PERIOD, began + timeout - now()), signal)) && !answered.isSet) {
       const time = now();
       if (time - began >= timeout) break;
-      const isSafe = wayOut.mayRepeat();
-      if (isSafe === false) continue;
       const hasFrozen = isFrozen(link, time);
       link.probe(PROBE_PERIOD);
-      const other = link.speed.isSuspected(time) && wayOut.standIn(link);
+      const other = link.speed.isSuspected(time) && standIn(link);
       // A stopping node refuses probes at once, but still answers the writes that it has begun.
-      if (!other || !hasFrozen || time - began < DOWN_AFTER) continue;
-      if (isSafe) return FROZEN;
-      lookups ??= new Map();
-      if (!lookups.has(other)) lookups.set(other, wayOut.lookUp(other));
+      if (other && hasFrozen && time - began >= DOWN_AFTER) return FROZEN;
     }
     return outcome;
   } finally {
     cancel();
-    for (const cancelLookup of lookups?.values() ?? []) cancelLookup();
   }
 }
 
