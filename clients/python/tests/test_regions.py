@@ -142,10 +142,10 @@ def test_all_attempts_of_a_write_name_the_same_region(world):
 def test_a_retry_of_the_caller_names_no_region_if_an_earlier_attempt_may_have_gone_elsewhere(world):
     client = Client("n.invalid:1,n.invalid:2")
     world.work(client)
-    world.lost_answers = 1
+    world.lost_answers = 1_000
     with pytest.raises(errors.NoAnswer) as failed:
         client.put("k", "v")
-    world.requests = []
+    world.requests, world.lost_answers = [], 0
     client.put("k", "v", request_id=failed.value.request_id)
     client.apply("k", "add 1", request_id=new_request_id())
     Client("n.invalid:1", region="eu").apply("k", "add 1", request_id=new_request_id())

@@ -186,10 +186,11 @@ def test_the_client_leaves_a_node_that_is_cut_off(world):
 def test_a_retry_goes_to_the_node_that_saw_its_id(world):
     own_id = uuid4()
     world.client.put("k", "v", request_id=own_id)
-    world.nodes["a"].refusal = "TIMEOUT"
+    world.nodes["a"].refusal, world.nodes["b"].refusal = "TIMEOUT", "NOT_UPGRADED"
     with pytest.raises(errors.Timeout) as failed:
         put(world.client)
-    world.nodes["a"] = Node(round_trip=0.2)
+    world.nodes["a"], world.nodes["b"] = Node(round_trip=0.2), Node()
+    world.advance(60)
     assert world.run(put, 30)[0] == {"b": 30}
     ids = [own_id, failed.value.request_id]
     assert world.run(lambda client: client.put("k", "v", request_id=ids.pop()), 2)[0] == {"a": 2}

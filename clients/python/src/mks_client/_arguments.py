@@ -168,6 +168,6 @@ def offset_of(clock_ms: int) -> float:
     return clock_ms / 1000 - wall_time()
 
 
-def age_of(request_id: bytes, clock_offset: float) -> float:
+def age_of(request_id: bytes, clock_offset: float = 0.0) -> float:
     """The seconds since a UUIDv7 was made."""
     return wall_time() + clock_offset - int.from_bytes(request_id[:6], "big") / 1000

@@ -163,6 +163,8 @@ class Call:
     """One request with all its attempts. `options` must be the part of `request`, because attempts change it."""
 
     _has_corrected_clock = _has_receipts = False
+    _receiver = ""
+    """The node of the first attempt that may have taken effect."""
 
     def __init__(
         self,
@@ -210,7 +212,7 @@ class Call:
         finally:
             # `retried` is set if the caller knows the id: it is their own, or that of an unknown outcome.
             if self._plain_write and self._plain_write.retried and self._address:
-                self._scope.nodes.remember(self._plain_write.request_id, self._address)
+                self._scope.nodes.remember(self._plain_write.request_id, self._receiver or self._address)
             if isinstance(options := self._options, kv.WriteOptions) and options.region and options.retried:
                 self._scope.nodes.remember_region(options.request_id, options.region)
         return answer
@@ -237,7 +239,7 @@ class Call:
         self._search.failed(self._address, error)
         if not error.may_have_happened:
             return True
-        self.unknown = error
+        self.unknown, self._receiver = error, self._receiver or self._address
         if isinstance(self._options, kv.WriteOptions):
             self._options.retried = True
             if self._repeat is Repeat.PLAIN and not self._has_receipts:
