@@ -69,6 +69,8 @@ export class Call<Request, Response> {
   readonly #write: kv.WriteOptions | undefined;
   readonly #search: Search;
   #link: Link | undefined;
+  /** The node of the first attempt that may have taken effect. */
+  #receiver: Link | undefined;
   /** The failure of the latest attempt, unless that has succeeded. */
   #failure: Failure | undefined;
   /** The error of the latest attempt that may have taken effect. */
@@ -106,7 +108,7 @@ export class Call<Request, Response> {
       throw error;
     } finally {
       const id = this.#idToRemember();
-      if (id && this.#link) this.#scope.nodes.receivers.set(id, this.#link);
+      if (id && this.#link) this.#scope.nodes.receivers.set(id, this.#receiver ?? this.#link);
       const { retried, region, requestId } = this.#write ?? {};
       if (retried && region && requestId) this.#scope.nodes.namedRegions.set(uuidText(requestId), region);
     }
@@ -126,6 +128,7 @@ export class Call<Request, Response> {
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
     this.#unknown = error;
+    this.#receiver ??= this.#link;
     if (this.#write) this.#write.retried = true;
     if (this.#write && this.#plan.repeat === "plain write" && !this.#hasReceipts) {
       this.#write.requiredLevel = PLAIN_RETRY_LEVEL;
