@@ -1,5 +1,5 @@
 //! Chooses the nodes that a request asks first. Any node serves any request, so the choice affects only speed, and
-//! whether the retry of a put is recognized.
+//! whether the retry of a plain write is recognized if its request id is no `UUIDv7`.
 
 use crate::client::{Client, Retry};
 use crate::error::{Change, Error};
@@ -47,6 +47,10 @@ pub(crate) struct Plan<'a> {
     pub(crate) links: &'a [&'a Link],
     /// The request id, if the caller has chosen it.
     pub(crate) caller_id: Option<&'a [u8]>,
+    /// Whether this is a write whose keyspace may be neither linearizable nor causal.
+    pub(crate) may_be_plain: bool,
+    /// Whether this is a write that may be sent again as a new one.
+    pub(crate) is_idempotent: bool,
 }
 
 impl Client {

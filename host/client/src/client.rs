@@ -1,6 +1,7 @@
 //! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
 //! safe.
 
+use crate::clock::ClusterClock;
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
 use crate::queues::Queues;
 use crate::transport::connect::{
@@ -59,6 +60,7 @@ pub struct Client {
     pub(crate) deadline_ms: Option<u64>,
     /// Whether the caller has declared that a repeated write is harmless.
     pub(crate) is_idempotent: bool,
+    pub(crate) clock: Arc<ClusterClock>,
     pub(crate) cached: Arc<CachedConnection>,
     pub(crate) seeds: Arc<Seeds>,
     pub(crate) hedging: Arc<Hedging>,
@@ -96,6 +98,7 @@ impl Client {
             credentials: Arc::default(),
             deadline_ms: None,
             is_idempotent: false,
+            clock: Arc::default(),
             cached: Arc::default(),
             seeds: Arc::default(),
             hedging: Arc::default(),
@@ -205,14 +208,24 @@ impl Client {
         self
     }
 
-    /// Returns a clone for puts, deletes, touches and batches whose repetition is harmless. If the outcome of one is
-    /// unknown, or its node is silent for 1 s, the clone sends it to another node. It asks up to three nodes.
+    /// Returns a clone for puts, deletes, touches and batches whose repetition is harmless. If a retry can't tell
+    /// whether the first attempt took effect, the clone sends the write again as a new one. So it does while a cluster
+    /// that is not fully upgraded can't recognize the retry. Writes with conditions are never sent as new ones.
     ///
-    /// Such a write may take effect more than once, and even after the call has returned. It can then replace a later
-    /// write of its key, or leave a second sibling. Linearizable keyspaces need no such clone.
+    /// Such a write may take effect twice. It can then replace a later write of its key, or leave a second sibling.
     #[must_use]
     pub fn idempotent(&self) -> Self {
         Self { is_idempotent: true, ..self.clone() }
+    }
+
+    /// Gives `options` a new request id by the cluster's time, and sets `last_seen`. The client does that itself for
+    /// each write without an id. Call this only to retry for longer than the client does: just before the first call.
+    /// Set `retried` in all calls after one that [may have happened](Error::may_have_happened).
+    ///
+    /// After the error `CLIENT_CLOCK`, the client has corrected its time, and the write can begin again.
+    pub fn begin_write(&self, options: &mut WriteOptions) {
+        self.clock.stamp().put_into(options);
+        (options.retried, options.may_be_first) = (false, false);
     }
 
     /// Returns a clone with read-your-writes and monotonic reads. The clone continues the session of `token`, or starts

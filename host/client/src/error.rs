@@ -9,6 +9,12 @@ use tonic::{Code, Status};
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
 /// The error reason of a write whose condition does not hold.
 pub(crate) const CONDITION_FAILED: &str = "CONDITION_FAILED";
+/// The error reason of a first attempt whose request id has a wrong time.
+pub(crate) const CLIENT_CLOCK: &str = "CLIENT_CLOCK";
+/// The error reason of a request that needs a higher level than the cluster has.
+pub(crate) const NOT_UPGRADED: &str = "NOT_UPGRADED";
+/// The error reason of a retry that can't tell whether an earlier attempt took effect.
+pub(crate) const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 /// The error reason of a release that found its lock lost. The client creates this error, not a node.
 pub(crate) const LOCK_LOST: &str = "LOCK_LOST";
 /// Prefix of [`Attempt::reason`] if the request was sent and timed out.
@@ -158,8 +164,7 @@ impl Change {
     const fn outcome(self) -> &'static str {
         match self {
             Self::Data => {
-                "the write may have happened. With a request id, it is safe to send it again to the same node; \
-                 without one, that creates a new version"
+                "the write may have happened. Send it again with the same request id, or read the key to find out"
             }
             Self::Configuration => "the change may have happened. Check `mks epoch` before you send it again",
         }
@@ -215,7 +220,7 @@ pub(crate) fn is_unfinished(detail: &ErrorDetail) -> bool {
 pub(crate) fn may_have_happened(detail: &ErrorDetail) -> bool {
     // An error without a reason may come from a proxy that had already forwarded the request.
     is_unfinished(detail)
-        || matches!(detail.reason.as_str(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS" | "OUTCOME_UNKNOWN")
+        || matches!(detail.reason.as_str(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS" | OUTCOME_UNKNOWN)
 }
 
 /// Whether the key is absent. A keyspace that does not exist has the same gRPC code, and is an error.

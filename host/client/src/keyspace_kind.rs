@@ -1,11 +1,14 @@
-//! Finds out whether the keyspaces of an operation are linearizable. That decides whether a write may be retried.
+//! Finds out whether the keyspaces of an operation are linearizable. That decides how it is queued and retried.
 
 use crate::client::Client;
-use crate::transport::operation::keys_of;
+use crate::transport::connect::ANSWER_BYTES_MAX;
+use crate::transport::credentials::Channel;
+use crate::transport::operation::{has_condition, keys_of};
 use crate::transport::routes::{KeyspaceKind, Routes, keyspace_of};
+use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{ApplyKeepingTtlRequest, BatchResult, PutKeepingTtlRequest, TouchRequest, batch_result};
+use mks_proto::v1::{BatchResult, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest, batch_result};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -18,13 +21,9 @@ impl Client {
     pub(crate) fn kind_of(&self, operation: &Operation, routes: Option<&Routes>) -> Option<KeyspaceKind> {
         match operation {
             Operation::Range(_) => Some(KeyspaceKind::Plain),
-            // Other keyspaces reject conditions, so a retry is safe in any keyspace.
-            Operation::PutIf(_)
-            | Operation::DeleteIf(_)
-            | Operation::ApplyIf(_)
-            | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { condition: Some(_), .. })
-            | Operation::Touch(TouchRequest { condition: Some(_), .. })
-            | Operation::PutKeepingTtl(PutKeepingTtlRequest { condition: Some(_), .. }) => {
+            Operation::BatchIf(_) => self.known_kind(operation, routes),
+            // Other keyspaces reject conditions.
+            _ if has_condition(operation) => {
                 if let Some(routes) = routes
                     && self.known_kind(operation, Some(routes)).is_none()
                 {
@@ -75,7 +74,20 @@ impl Client {
     /// Asks the cluster whether all keyspaces of an operation are linearizable. False if no node answers.
     pub(crate) async fn is_linearizable(&self, operation: &Operation) -> bool {
         let Ok(Ok(list)) = timeout(LOOKUP_TIMEOUT, self.list_keyspaces()).await else { return false };
-        let definitions = || list.iter().filter_map(|keyspace| keyspace.keyspace.as_ref());
-        keys_of(operation).all(|key| definitions().any(|one| one.name == keyspace_of(key) && one.linearizable()))
+        all_keyspaces(operation, &list, KeyspaceDefinition::linearizable)
     }
+}
+
+/// Asks a node whether all keyspaces of an operation store the request ids of their writes. False without an answer.
+pub(crate) async fn has_receipts(channel: Channel, operation: &Operation) -> bool {
+    let mut admin = AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let listed = timeout(LOOKUP_TIMEOUT, admin.list_keyspaces(ListKeyspacesRequest {})).await;
+    let Ok(Ok(listed)) = listed else { return false };
+    let has_receipts = |one: &KeyspaceDefinition| one.linearizable() || one.causal() || !one.data_type().is_empty();
+    all_keyspaces(operation, &listed.get_ref().keyspaces, has_receipts)
+}
+
+fn all_keyspaces(operation: &Operation, list: &[KeyspaceResponse], holds: fn(&KeyspaceDefinition) -> bool) -> bool {
+    let definitions = || list.iter().filter_map(|keyspace| keyspace.keyspace.as_ref());
+    keys_of(operation).all(|key| definitions().any(|one| one.name == keyspace_of(key) && holds(one)))
 }

@@ -5,11 +5,12 @@ use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
-use crate::resend::has_unfinished_item;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
-use crate::transport::operation::{fill_options, keys_of, mismatch, names_region, read_options, write_options};
+use crate::transport::operation::{
+    fill_options, has_condition, keys_of, mismatch, names_region, read_options, write_options,
+};
 use crate::transport::overruled;
 use crate::transport::routes::KeyspaceKind;
 use bytes::Bytes;
@@ -38,9 +39,6 @@ impl Client {
     }
 
     /// Removes a value.
-    ///
-    /// To repeat the delete of a data type's value safely, give it a request id, and set `retried` on each repetition.
-    /// The repetition then leaves later operations alone.
     ///
     /// # Errors
     /// When the delete is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
@@ -355,18 +353,12 @@ impl Client {
         let may_be_linearizable = retry != Retry::Read && kind != Some(KeyspaceKind::Plain);
         let keys = if may_be_linearizable { keys_of(&operation).collect() } else { Vec::new() };
         let _places = self.queues.admit_write(keys, timeout_of(deadline)).await?;
-        let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
         if let Some(options) = read_options(&mut operation) {
             self.name_region(&mut options.region);
         } else if let Some(options) = write_options(&mut operation) {
             self.name_write_region(options);
-            if !options.request_id.is_empty() {
-                caller_id = Some(options.request_id.clone());
-            } else if retry == Retry::Once || may_repeat || kind != Some(KeyspaceKind::Plain) {
-                // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
-                options.request_id = request_id();
-            }
+            caller_id = Some(options.request_id.clone()).filter(|id| !id.is_empty());
         }
         let needs = Needs {
             key: keys_of(&operation).next(),
@@ -375,18 +367,34 @@ impl Client {
             is_hedged: retry == Retry::Read,
         };
         let links = self.choose(routes.as_deref(), needs).await;
-        let plan = Plan { operation: &operation, deadline, links: &links, caller_id: needs.caller_id };
+        let resends = retry == Retry::Write || needs.is_linearizable;
+        if let Some(options) = write_options(&mut operation).filter(|_| !resends && caller_id.is_none()) {
+            self.clock.stamp().put_into(options);
+        }
+        let plan = Plan {
+            operation: &operation,
+            deadline,
+            links: &links,
+            caller_id: caller_id.as_deref(),
+            may_be_plain: retry == Retry::Write && kind != Some(KeyspaceKind::Linearizable),
+            is_idempotent: self.is_idempotent && retry == Retry::Write && !has_condition(&operation),
+        };
         let attempts = pin!(async {
             match kind {
-                Some(KeyspaceKind::Plain) if !may_repeat => self.call_plain(retry, plan).await,
-                None if !may_repeat => Box::pin(self.call_unknown(retry, plan)).await,
-                _ => Box::pin(self.call_resending(plan, None)).await,
+                _ if retry == Retry::Write => self.call_write(plan).await,
+                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_resending(plan, None)).await,
+                Some(KeyspaceKind::Plain) => self.call_in_turn(retry, plan).await,
+                None => Box::pin(self.call_unknown(retry, plan)).await,
             }
         });
         let answer = match links.first_chunk() {
-            Some(pair) if needs.is_hedged => self.hedging.read(&operation, *pair, attempts).await?,
+            Some(pair) if retry == Retry::Read => self.hedging.read(&operation, *pair, attempts).await?,
             _ => attempts.await?,
         };
+        self.clock.note_written(&answer);
+        if kind.is_none() {
+            self.learn_kinds(&operation, &answer);
+        }
         if let Some(token) = &mut session
             && let Answer::Written(WriteResponse { session, .. })
             | Answer::Found(GetResponse { session, .. })
@@ -400,23 +408,12 @@ impl Client {
         Ok(answer)
     }
 
-    /// Sends an operation to one node after the other, as far as `retry` allows.
-    async fn call_plain(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
+    /// Sends a read or an operation of a data type to one node after the other.
+    async fn call_in_turn(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
         let was_sent = AtomicBool::new(false);
         let attempt = |address: &str, channel| {
             let mut operation = plan.operation.clone();
-            if let Operation::Apply(ApplyRequest { options: Some(options), .. })
-            | Operation::ApplyAndView(ApplyAndViewRequest {
-                apply: Some(ApplyRequest { options: Some(options), .. }),
-                ..
-            })
-            | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest {
-                apply: Some(ApplyRequest { options: Some(options), .. }),
-                ..
-            })
-            | Operation::Delete(DeleteRequest { options: Some(options), .. })
-            | Operation::Batch(BatchRequest { options: Some(options), .. }) = &mut operation
-            {
+            if let Some(options) = write_options(&mut operation) {
                 options.retried |= was_sent.swap(true, Ordering::Relaxed);
             }
             self.sent_ids.record(plan.caller_id, address);
@@ -425,20 +422,17 @@ impl Client {
         self.dispatch(retry, Change::Data, plan.deadline, plan.links, attempt).await
     }
 
-    /// Sends an operation without knowing whether its keyspaces are linearizable. Asks the cluster for that only if
-    /// the outcome of a write is unknown, because the answer decides whether a retry is safe.
+    /// Like [`Self::call_in_turn`], for a keyspace that may be linearizable. Asks the cluster for that only if the
+    /// outcome of an operation is unknown, because a retry can then learn it.
     async fn call_unknown(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
-        let first = self.call_plain(retry, plan).await;
-        if let Ok(answer) = &first {
-            self.learn_kinds(plan.operation, answer);
-        }
-        let is_unknown = match &first {
-            Ok(answer) => has_unfinished_item(answer),
-            Err(error) => retry != Retry::Read && error.is_transient() && error.may_have_happened(),
+        let error = match self.call_in_turn(retry, plan).await {
+            Err(error) if retry != Retry::Read && error.is_transient() && error.may_have_happened() => error,
+            result => return result,
         };
-        if is_unknown && self.is_linearizable(plan.operation).await {
-            return self.call_resending(plan, Some(first)).await;
+        if self.is_linearizable(plan.operation).await {
+            self.call_resending(plan, Some(error)).await
+        } else {
+            Err(error)
         }
-        first
     }
 }

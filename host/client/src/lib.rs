@@ -1,7 +1,7 @@
 //! A client of my-key-store.
 //!
 //! [`Client::connect`] fetches the ring. The client then sends each request to an owner of its key (token-aware
-//! routing), over one pipelined stream per node. It fails over to the next node if that can't apply a change twice.
+//! routing), over one pipelined stream per node. If a node fails, it retries reads and writes on the next one.
 //! It prefers fast nodes, and sends a late read to a second one. In a cluster with regions, it stays in one.
 //!
 //! ```no_run
@@ -65,12 +65,15 @@ mod message;
 mod error;
 mod transport;
 
+mod clock;
 mod queues;
 mod client;
 mod choice;
 mod keyspaces;
 mod discover;
 mod keyspace_kind;
+mod remainder;
+mod attempt;
 mod resend;
 mod kv;
 mod counter;

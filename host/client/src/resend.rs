@@ -1,31 +1,40 @@
-//! Sends an operation in a linearizable keyspace, and resends it to other nodes until its outcome is known.
+//! Sends a write, or a read of a linearizable keyspace, and resends it to other nodes until its outcome is known.
 //!
 //! All attempts of a write have the same request id, so the write takes effect at most once. The client therefore need
 //! not give up on a silent node before it asks the next one: attempts may overlap.
 //!
 //! A success is always final. A rejection is final only if no other attempt can still take effect. Nodes ensure that
-//! when they reject an attempt that is marked as `retried`, because they record that rejection with the key.
-//!
-//! The writes of [`Client::idempotent`] take this path in any keyspace. They may take effect more than once.
+//! in a linearizable keyspace when they reject an attempt that is marked as `retried`, because they record that
+//! rejection with the key.
 
+use crate::attempt::{Node, RETRY_HOLD_MS};
 use crate::choice::Plan;
 use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
-use crate::error::{Attempt, CONDITION_FAILED, Change, Error, is_unfinished, may_have_happened};
+use crate::clock::Stamp;
+use crate::error::{
+    Attempt, CLIENT_CLOCK, CONDITION_FAILED, Change, Error, NOT_UPGRADED, OUTCOME_UNKNOWN, allows_failover,
+    is_unfinished, may_have_happened,
+};
+use crate::remainder::Remainder;
 use crate::transport::connect::{NodeSearch, is_connection_lost};
-use crate::transport::link::{error_of, link_to, send_over};
-use crate::transport::operation::write_options;
+use crate::transport::link::error_of;
+use crate::transport::operation::{mismatch, write_options};
+use futures_util::FutureExt as _;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{BatchResponse, BatchResult, ErrorDetail};
-use std::pin::pin;
+use std::future::Pending;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Status};
 
 /// If a node has not answered after this time, the client also asks the next one.
 const OVERLAP_AFTER: Duration = Duration::from_secs(1);
+/// A plain write gets this much more time for each byte, so that a slow link does not carry a large one several times.
+const OVERLAP_PER_BYTE: Duration = Duration::from_micros(2);
 /// The maximum number of attempts, not counting those that a node declined without doing anything.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -37,6 +46,8 @@ struct AttemptOutcomes {
     sent: usize,
     /// The number of attempts that wait for an answer.
     running: usize,
+    /// Whether a node has answered a retry in a way that all further ones would get too.
+    is_retry_futile: bool,
     /// The error of the latest attempt whose outcome is unknown.
     unknown: Option<Error>,
     /// A rejection that came while another attempt could still take effect.
@@ -47,6 +58,15 @@ struct AttemptOutcomes {
 }
 
 impl AttemptOutcomes {
+    const fn may_send(&self) -> bool {
+        self.sent == 0 || self.sent < ATTEMPTS_MAX && !self.is_retry_futile
+    }
+
+    const fn attempt_began(&mut self) {
+        self.sent += 1;
+        self.running += 1;
+    }
+
     /// Handles the end of an attempt. `result` is `None` if the node was silent for the time `waited`. Returns the
     /// result of the operation if no further attempt is needed.
     fn attempt_ended(
@@ -72,7 +92,7 @@ impl AttemptOutcomes {
         }
         let (attempt, error) = unanswered(address, status.as_ref(), waited, Change::Data);
         self.tries.push(attempt);
-        if self.is_write {
+        if self.is_write && self.unknown.as_ref().is_none_or(|earlier| earlier.reason() != OUTCOME_UNKNOWN) {
             self.unknown = Some(error);
         }
         None
@@ -92,8 +112,14 @@ impl AttemptOutcomes {
             Ok(answer) => Some(Ok(answer)),
             Err(error) if error.may_have_happened() => {
                 let may_help = error.is_transient();
+                self.is_retry_futile |= error.reason() == OUTCOME_UNKNOWN;
                 self.unknown = Some(error);
                 if may_help { None } else { self.end_if_idle() }
+            }
+            Err(error) if self.is_write && is_retry && error.reason() == NOT_UPGRADED => {
+                self.sent -= 1;
+                self.is_retry_futile = true;
+                None
             }
             Err(error) if !self.is_write || is_retry && error.detail().is_some_and(is_recorded) => Some(Err(error)),
             Err(error) => {
@@ -141,12 +167,16 @@ impl AttemptOutcomes {
                     "one attempt to write this item failed with {reason}, but another attempt may have written it. \
                      Read the key, or send the batch again with the same request id"
                 );
-                let code = Code::DeadlineExceeded as u32;
-                *detail = ErrorDetail { code, reason: "TIMEOUT".to_owned(), message, ..ErrorDetail::default() };
+                *detail = unknown_outcome(message);
             }
         }
         Ok(Answer::Batch(batch))
     }
+}
+
+/// The error of an item that may have been written, although no node has said so.
+fn unknown_outcome(message: String) -> ErrorDetail {
+    ErrorDetail { code: Code::DeadlineExceeded as u32, reason: "TIMEOUT".to_owned(), message, ..ErrorDetail::default() }
 }
 
 /// Whether a node records this rejection of a retry, so that no other attempt of the write can succeed afterwards.
@@ -158,45 +188,85 @@ fn is_unfinished_item(item: &BatchResult) -> bool {
     error_of(item).is_some_and(is_unfinished)
 }
 
-/// Whether this is the answer to a batch, and the outcome of an item is unknown.
-pub(crate) fn has_unfinished_item(answer: &Answer) -> bool {
-    matches!(answer, Answer::Batch(batch) if batch.results.iter().any(is_unfinished_item))
+/// The attempts of one operation.
+#[derive(Debug)]
+struct Attempts<'a> {
+    client: &'a Client,
+    plan: Plan<'a>,
+    /// The stamp of a write whose caller has given no request id.
+    stamp: Stamp,
+    outcomes: AttemptOutcomes,
 }
 
-impl Client {
-    /// Sends an operation to the nodes of its plan, and then to other nodes, until its outcome is known. A write must
-    /// have a request id. `earlier` is the result of an attempt that the caller has already made.
-    ///
-    /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
-    pub(crate) async fn call_resending(
-        &self,
-        Plan { operation, deadline, links, caller_id }: Plan<'_>,
-        earlier: Option<Result<Answer, Error>>,
-    ) -> Result<Answer, Error> {
-        let is_write = !matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
-        let mut outcomes =
-            AttemptOutcomes { is_write, sent: usize::from(earlier.is_some()), ..AttemptOutcomes::default() };
-        if let Some(result) = earlier.and_then(|earlier| outcomes.answered(earlier, false)) {
-            return result;
+impl<'a> Attempts<'a> {
+    /// Counts an attempt, and returns its request, and whether it is a retry.
+    fn begin(&mut self) -> (Operation, bool) {
+        let is_retry = self.outcomes.sent > 0;
+        self.outcomes.attempt_began();
+        let mut operation = self.plan.operation.clone();
+        if let Some(options) = write_options(&mut operation).filter(|options| options.request_id.is_empty()) {
+            // Nodes take an old id for that of a retry, so it is made after all waits for a node.
+            if !is_retry {
+                self.stamp = self.client.clock.stamp();
+            }
+            self.stamp.put_into(options);
         }
-        let waited = timeout_of(deadline);
-        let routes = self.routes();
-        let cached = self.cached.get();
-        let open = links.iter().map(|link| (link.address.as_str(), &link.channel));
-        let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
-        let search = NodeSearch::new(routes.as_ref().map_or(self.addresses(), |routes| &routes.addresses), open);
+        (operation, is_retry)
+    }
+
+    /// Returns the result of the operation if no further attempt is needed.
+    fn end(
+        &mut self,
+        (address, channel): Node<'_>,
+        is_retry: bool,
+        result: Option<Result<Answer, Status>>,
+    ) -> Option<Result<Answer, Error>> {
+        match &result {
+            Some(Ok(_)) => self.client.cached.set(address, channel),
+            Some(Err(status)) if mks_proto::detail_of(status).is_some_and(|detail| is_final_refusal(&detail)) => {
+                self.client.cached.set(address, channel);
+            }
+            _ => self.client.cached.clear(),
+        }
+        self.outcomes.attempt_ended(address, is_retry, result, timeout_of(self.plan.deadline) + self.hold(is_retry))
+    }
+
+    /// The time for which a node may hold an attempt before it begins.
+    const fn hold(&self, is_retry: bool) -> Duration {
+        Duration::from_millis(if is_retry && self.plan.may_be_plain { RETRY_HOLD_MS } else { 0 })
+    }
+
+    /// The time after which the silence of an attempt calls for the next one.
+    fn overlap_after(&self, is_retry: bool) -> Duration {
+        let bytes = if self.plan.may_be_plain { self.plan.operation.encoded_len() } else { 0 };
+        OVERLAP_AFTER + self.hold(is_retry) + OVERLAP_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX)
+    }
+
+    /// Asks the further nodes of `search`. `silent` is a first attempt that has run for [`OVERLAP_AFTER`].
+    async fn resend(
+        mut self,
+        search: NodeSearch<'a>,
+        silent: Option<(Node<'a>, Pin<&mut impl Future<Output = Result<Answer, Status>>>)>,
+    ) -> Result<Answer, Error> {
+        let Self { client, plan, .. } = self;
+        let waited = timeout_of(plan.deadline);
         // As a stream, the search keeps its progress when an answer interrupts it.
         let mut nodes = pin!(stream::unfold(search, |mut search| async move {
-            let node = search.next(self.credentials()).await;
+            let node = search.next(client.credentials()).await;
             Some(((node, std::mem::take(&mut search.tries)), search))
         }));
         let mut running = FuturesUnordered::new();
         let mut has_nodes = true;
         let mut overlap_at = None;
+        if let Some((node, attempt)) = silent {
+            let rest = timeout(waited.saturating_sub(OVERLAP_AFTER), attempt);
+            running.push(async move { (node, false, rest.await.ok()) }.left_future());
+            overlap_at = Some(Instant::now() + self.overlap_after(false).saturating_sub(OVERLAP_AFTER));
+        }
         loop {
-            let may_send = has_nodes && outcomes.sent < ATTEMPTS_MAX;
+            let may_send = has_nodes && self.outcomes.may_send();
             if !may_send && running.is_empty() {
-                return outcomes.end().map_err(|error| self.explain(error));
+                return self.outcomes.end().map_err(|error| client.explain(error));
             }
             let next_node = async {
                 if let Some(at) = overlap_at {
@@ -206,42 +276,95 @@ impl Client {
             };
             tokio::select! {
                 biased;
-                Some((address, channel, is_retry, result)) = running.next() => {
-                    match &result {
-                        Some(Ok(_)) => self.cached.set(address, channel),
-                        Some(Err(status)) if Error::from(Status::clone(status)).is_condition_failed() => {
-                            self.cached.set(address, channel);
-                        }
-                        _ => self.cached.clear(),
-                    }
-                    if let Some(result) = outcomes.attempt_ended(address, is_retry, result, waited) {
+                Some((node, is_retry, result)) = running.next() => {
+                    if let Some(result) = self.end(node, is_retry, result) {
                         return result;
                     }
                     overlap_at = None;
                 }
                 (node, tries) = next_node, if may_send => {
-                    outcomes.tries.extend(tries);
-                    let Some((address, channel)) = node else {
+                    self.outcomes.tries.extend(tries);
+                    let Some(node) = node else {
                         has_nodes = false;
                         continue;
                     };
-                    let mut operation = operation.clone();
-                    let is_retry = outcomes.sent > 0;
-                    if let Some(options) = write_options(&mut operation) {
-                        options.retried |= is_retry;
-                    }
-                    self.sent_ids.record(caller_id, address);
-                    let attempt = send_over(link_to(links, address), operation, channel.clone());
-                    running.push(async move {
-                        let result = timeout(waited, attempt).await.ok();
-                        (address, channel, is_retry, result.map(|result| result.map(tonic::Response::into_inner)))
-                    });
-                    outcomes.sent += 1;
-                    outcomes.running += 1;
-                    overlap_at = Some(Instant::now() + OVERLAP_AFTER);
+                    let (operation, is_retry) = self.begin();
+                    let limit = waited + self.hold(is_retry);
+                    let attempt = async move {
+                        let result = timeout(limit, client.attempt(plan, &node, operation, is_retry)).await.ok();
+                        (node, is_retry, result)
+                    };
+                    running.push(attempt.right_future());
+                    overlap_at = Some(Instant::now() + self.overlap_after(is_retry));
                 }
             }
         }
+    }
+}
+
+/// Whether the node has judged the request itself, so that its connection is as good as before.
+fn is_final_refusal(detail: &ErrorDetail) -> bool {
+    !allows_failover(detail) && !is_unfinished(detail)
+}
+
+impl Client {
+    /// Sends a put, a delete, a touch or a batch. What a node refuses for the time of the client's request id is sent
+    /// once more, by then with the node's time.
+    pub(crate) async fn call_write(&self, plan: Plan<'_>) -> Result<Answer, Error> {
+        match self.call_resending(plan, None).await {
+            result if plan.caller_id.is_some() => result,
+            Err(error) if error.reason() == CLIENT_CLOCK => Box::pin(self.call_resending(plan, None)).await,
+            Ok(Answer::Batch(mut response)) => {
+                if let Some(remainder) = Remainder::of(plan.operation, &response, CLIENT_CLOCK) {
+                    let operation = &remainder.batch(plan.operation.clone(), &response);
+                    match Box::pin(self.call_resending(Plan { operation, ..plan }, None)).await {
+                        Ok(Answer::Batch(again)) => remainder.merge(&mut response, again),
+                        Ok(_) => return Err(mismatch().into()),
+                        Err(error) if remainder.is_whole() => return Err(error),
+                        Err(error) => match error.detail() {
+                            Some(detail) => remainder.fail(&mut response, detail),
+                            None if error.may_have_happened() => {
+                                remainder.fail(&mut response, &unknown_outcome(error.to_string()));
+                            }
+                            None => {}
+                        },
+                    }
+                }
+                Ok(Answer::Batch(response))
+            }
+            result => result,
+        }
+    }
+
+    /// Sends an operation to the nodes of its plan, and then to other nodes, until its outcome is known. `earlier` is
+    /// the error of an attempt that the caller has already made, with the request id that the operation has.
+    ///
+    /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
+    pub(crate) async fn call_resending(&self, plan: Plan<'_>, earlier: Option<Error>) -> Result<Answer, Error> {
+        let is_write = !matches!(plan.operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
+        let sent = usize::from(earlier.is_some());
+        let outcomes = AttemptOutcomes { is_write, sent, unknown: earlier, ..AttemptOutcomes::default() };
+        let mut attempts = Attempts { client: self, plan, stamp: Stamp::default(), outcomes };
+        let routes = self.routes();
+        let cached = self.cached.get();
+        let open = plan.links.iter().map(|link| (link.address.as_str(), &link.channel));
+        let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
+        let mut search = NodeSearch::new(routes.as_ref().map_or(self.addresses(), |routes| &routes.addresses), open);
+        let Some(node) = (if sent == 0 { search.next(self.credentials()).await } else { None }) else {
+            return Box::pin(attempts.resend(search, None::<(_, Pin<&mut Pending<_>>)>)).await;
+        };
+        attempts.outcomes.tries = std::mem::take(&mut search.tries);
+        // Nearly all operations end with their first attempt, which needs only one timer, and stays off the heap.
+        let (operation, _) = attempts.begin();
+        let mut first = pin!(self.attempt(plan, &node, operation, false));
+        let silent = match timeout(OVERLAP_AFTER, first.as_mut()).await {
+            Ok(result) => match attempts.end(node.clone(), false, Some(result)) {
+                Some(result) => return result,
+                None => None,
+            },
+            Err(_) => Some((node.clone(), first)),
+        };
+        Box::pin(attempts.resend(search, silent)).await
     }
 }
 
@@ -304,6 +427,8 @@ mod tests {
             ("lost OUTCOME_UNKNOWN ok", "OUTCOME_UNKNOWN"),
             ("lost BUSY RATE_LIMITED", "lost"),
             ("BUSY INVALID", "INVALID"),
+            ("TIMEOUT NOT_UPGRADED", "TIMEOUT"),
+            ("lost CLIENT_CLOCK", "lost"),
         ] {
             assert_eq!(outcome(attempts.split(' ').map(single).collect(), false), expected, "{attempts}");
         }
@@ -317,6 +442,8 @@ mod tests {
             ("CONDITION_FAILED BUSY", "CONDITION_FAILED"),
             ("TIMEOUT CONDITION_FAILED ok", "CONDITION_FAILED"),
             ("lost OUTCOME_UNKNOWN ok", "ok"),
+            ("lost OUTCOME_UNKNOWN lost", "OUTCOME_UNKNOWN"),
+            ("lost NOT_UPGRADED ok", "ok"),
         ] {
             assert_eq!(outcome(attempts.split(' ').map(single).collect(), true), expected, "{attempts}");
         }

@@ -187,7 +187,7 @@ async fn an_operation_can_set_the_lifetime_of_a_new_value_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idempotent_write_goes_on_after_a_node_has_missed_its_quorum() {
+async fn a_write_goes_on_after_a_node_has_missed_its_quorum() {
     // Two clusters stand in for a node that is cut off and one that is not.
     let mut lonely = Cluster::of(2);
     lonely.node_mut(2).kill();
@@ -196,7 +196,7 @@ async fn an_idempotent_write_goes_on_after_a_node_has_missed_its_quorum() {
     // With a request id, `mks` asks the addresses in their order.
     let write = |words: &[&str]| mks_at(&addresses, &[words, &["--request-id", &new_request_id()]].concat()).status;
     let client = healthy.node(1).client();
-    assert_eq!(write(&["put", "ada", "v", "--idempotent", "--deadline=30s"]), 0);
+    assert_eq!(write(&["put", "ada", "v", "--deadline=30s"]), 0);
     assert!(stored(&client, "default").await.is_some());
     assert_eq!(write(&["del", "ada", "--idempotent", "--deadline=30s"]), 0);
     assert_eq!(stored(&client, "default").await, None);

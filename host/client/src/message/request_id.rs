@@ -8,8 +8,22 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// the request before.
 #[must_use]
 pub fn request_id() -> Bytes {
+    Bytes::copy_from_slice(&request_id_at(unix_ms()))
+}
+
+pub(crate) fn request_id_at(unix_ms: u64) -> [u8; 16] {
+    uuid(unix_ms.into(), random()).to_be_bytes()
+}
+
+/// The time in a `UUIDv7`, in Unix milliseconds.
+pub(crate) fn made_ms(id: &[u8]) -> u64 {
+    id.iter().take(6).fold(0, |time, byte| time << 8 | u64::from(*byte))
+}
+
+/// The time of this machine.
+pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Bytes::copy_from_slice(&uuid(since.as_millis(), random()).to_be_bytes())
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns 128 random bits, taken from the random seeds of the standard library's hashers.
@@ -34,6 +48,7 @@ mod tests {
     fn a_request_id_is_a_uuid_of_version_7() {
         assert_eq!(uuid(0x017F_22E2_79B0, u128::MAX), 0x017F_22E2_79B0_7FFF_BFFF_FFFF_FFFF_FFFF);
         assert_eq!(uuid(1, 0), 0x0000_0000_0001_7000_8000_0000_0000_0000);
+        assert_eq!(made_ms(&request_id_at(0x017F_22E2_79B0)), 0x017F_22E2_79B0);
         assert_ne!(request_id(), request_id());
         assert_eq!(request_id().len(), 16);
     }

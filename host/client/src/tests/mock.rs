@@ -2,9 +2,11 @@
 
 use futures_util::stream::BoxStream;
 use mks_proto::PEER_DELAY_HEADER;
+use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::kv_server::{Kv, KvServer};
 use mks_proto::v1::{self, ErrorCause, ErrorDetail};
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -18,6 +20,11 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 type Reply<T> = Result<Response<T>, Status>;
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// The time of all nodes, in 2001.
+pub(super) const CLOCK_MS: u64 = 1_000_000_000_000;
+/// The timestamp of all puts.
+pub(super) const WRITTEN: u64 = 77;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mode {
@@ -40,13 +47,23 @@ pub(super) struct MockNode {
     mode: watch::Sender<Mode>,
     /// Each request as text.
     requests: Arc<Mutex<Vec<String>>>,
+    /// The errors that the next requests get in any mode.
+    script: Arc<Mutex<VecDeque<ErrorDetail>>>,
+    /// The options of each put and batch.
+    writes: Arc<Mutex<Vec<v1::WriteOptions>>>,
 }
 
 impl MockNode {
     pub(super) async fn start(mode: Mode) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let node = Self { address, mode: watch::Sender::new(mode), requests: Arc::default() };
+        let node = Self {
+            address,
+            mode: watch::Sender::new(mode),
+            requests: Arc::default(),
+            script: Arc::default(),
+            writes: Arc::default(),
+        };
         let server =
             Server::builder().add_service(KvServer::new(node.clone())).add_service(HealthServer::new(node.clone()));
         tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
@@ -55,6 +72,21 @@ impl MockNode {
 
     pub(super) fn set(&self, mode: Mode) {
         self.mode.send_replace(mode);
+    }
+
+    /// Refuses one further request. The node's clock shows [`CLOCK_MS`].
+    pub(super) fn refuse_once(&self, reason: &str) {
+        let code = Code::Aborted as u32;
+        self.script.lock().push_back(ErrorDetail {
+            code,
+            reason: reason.into(),
+            clock_ms: CLOCK_MS,
+            ..Default::default()
+        });
+    }
+
+    pub(super) fn writes(&self) -> Vec<v1::WriteOptions> {
+        self.writes.lock().clone()
     }
 
     /// The number of requests that have arrived, without health checks.
@@ -74,6 +106,9 @@ impl MockNode {
 
     async fn serve<T: Default>(&self, request: impl Debug) -> Reply<T> {
         self.requests.lock().push(format!("{request:?}"));
+        if let Some(detail) = self.script.lock().pop_front() {
+            return Err(mks_proto::status_of(&detail));
+        }
         let named = self.regions().pop().unwrap_or_default();
         let mode = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await;
         if matches!(mode, Mode::LacksRegion(region) if named == region) {
@@ -120,6 +155,24 @@ macro_rules! impl_kv {
             type WatchStream = Messages<v1::WatchResponse>;
             type SessionStream = Messages<v1::SessionResponse>;
 
+            async fn put(&self, request: Request<v1::PutRequest>) -> Reply<v1::WriteResponse> {
+                self.writes.lock().extend(request.get_ref().options.clone());
+                self.serve::<()>(request.into_inner()).await?;
+                Ok(Response::new(v1::WriteResponse { written: WRITTEN, ..Default::default() }))
+            }
+
+            /// Writes the first item. A scripted error is that of all others.
+            async fn batch(&self, request: Request<v1::BatchRequest>) -> Reply<v1::BatchResponse> {
+                let v1::BatchRequest { items, options } = request.get_ref().clone();
+                self.writes.lock().extend(options);
+                let error = self.script.lock().pop_front().map(ItemResult::Error);
+                self.serve::<()>(request.into_inner()).await?;
+                let written = ItemResult::Written(v1::WriteResponse { acks: items.len() as u32, ..Default::default() });
+                let result = |at| error.clone().filter(|_| at > 0).unwrap_or_else(|| written.clone());
+                let results = (0..items.len()).map(|at| v1::BatchResult { result: Some(result(at)) }).collect();
+                Ok(Response::new(v1::BatchResponse { results, ..Default::default() }))
+            }
+
             $(async fn $name(&self, request: Request<$request>) -> Reply<$response> {
                 self.serve(request.into_inner()).await
             })*
@@ -136,7 +189,6 @@ impl_kv! {
         get_many(v1::GetManyRequest) -> v1::GetManyResponse,
         view(v1::ViewRequest) -> v1::ViewResponse,
         range(v1::RangeRequest) -> v1::RangeResponse,
-        put(v1::PutRequest) -> v1::WriteResponse,
         put_if(v1::PutIfRequest) -> v1::WriteResponse,
         put_keeping_ttl(v1::PutKeepingTtlRequest) -> v1::WriteResponse,
         touch(v1::TouchRequest) -> v1::WriteResponse,
@@ -148,7 +200,6 @@ impl_kv! {
         delete(v1::DeleteRequest) -> v1::WriteResponse,
         delete_if(v1::DeleteIfRequest) -> v1::WriteResponse,
         delete_range(v1::DeleteRangeRequest) -> v1::DeleteRangeResponse,
-        batch(v1::BatchRequest) -> v1::BatchResponse,
         batch_if(v1::BatchIfRequest) -> v1::BatchResponse,
         apply(v1::ApplyRequest) -> v1::ApplyResponse;
     refused:

@@ -1,6 +1,7 @@
 //! Clients beside a slow node. A slow mock never answers, so no test measures a time.
 
 mod mock;
+mod retries;
 
 use crate::choice::Needs;
 use crate::transport::connect::lazy_channel;
@@ -89,27 +90,6 @@ async fn requests_move_on_from_a_node_that_is_cut_off() {
         client.put_if(put_if_request(key("", "k"), "v", if_absent())).await.unwrap();
         assert_eq!(healthy.requests(), 2);
         client.get(get_request(key("", "k"))).await.unwrap();
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn only_an_idempotent_client_repeats_a_put_whose_outcome_is_unknown() {
-    with_both_clients([Mode::Refuses("TIMEOUT"); 2], async |client, [first, second]| {
-        assert!(client.put(put()).await.unwrap_err().may_have_happened());
-        assert_eq!(first.requests() + second.requests(), 1);
-        assert!(client.idempotent().put(put()).await.unwrap_err().may_have_happened());
-        assert_eq!(first.requests() + second.requests(), 3);
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn an_idempotent_put_does_not_wait_for_a_silent_node() {
-    with_both_clients([Mode::HoldsRequests, Mode::NotReady], async |client, [first, second]| {
-        until_first(&client, &first).await;
-        client.idempotent().put(put()).await.unwrap();
-        assert_eq!(second.requests(), 1);
     })
     .await;
 }

@@ -98,6 +98,18 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
     key.into_iter().chain(items.filter_map(|item| item.key.as_ref()))
 }
 
+/// Whether an operation, or one of its items, has a condition.
+pub(crate) fn has_condition(operation: &Operation) -> bool {
+    match operation {
+        Operation::PutIf(_) | Operation::DeleteIf(_) | Operation::ApplyIf(_) => true,
+        Operation::ApplyKeepingTtl(request) => request.condition.is_some(),
+        Operation::Touch(request) => request.condition.is_some(),
+        Operation::PutKeepingTtl(request) => request.condition.is_some(),
+        Operation::BatchIf(batch) => batch.items.iter().any(|item| item.condition.is_some()),
+        _ => false,
+    }
+}
+
 /// The options of a write, which are added if they are missing. `None` for a read.
 pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptions> {
     let options = match operation {

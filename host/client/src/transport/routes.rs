@@ -23,7 +23,7 @@ pub(crate) struct Routes {
     pub(crate) outdated: Arc<Notify>,
 }
 
-/// Whether a keyspace deduplicates all writes, so that each may be retried on any node.
+/// Whether a keyspace orders all requests for a key, and records the rejection of a retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeyspaceKind {
     /// Any keyspace that is not linearizable.

@@ -1,5 +1,5 @@
 //! Remembers the destination of each of the caller's request ids: the address of a node, or the name of a region.
-//! Only that node recognizes the retry of a put, and only that region has the receipt of an operation.
+//! That node recognizes a retry soonest, and with any form of id. Only that region has the receipt of an operation.
 
 use super::link::Link;
 use parking_lot::Mutex;
