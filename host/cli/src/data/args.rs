@@ -52,11 +52,11 @@ pub(crate) struct WriteArgs {
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) deadline: Option<Duration>,
-    /// Idempotency key, best a UUIDv7, or 32 hex digits: a retry with it through the same node is applied once. For
-    /// data types and in linearizable keyspaces, that holds through any node
+    /// Idempotency key, best a UUIDv7 made just before, or 32 hex digits: a command that is repeated with it takes
+    /// effect once
     #[arg(long, value_parser = units::request_id, value_name = "ID")]
     request_id: Option<[u8; 16]>,
-    /// The idempotency key was sent before. Matters only in a linearizable keyspace, for a key that is no UUIDv7
+    /// The idempotency key was sent before. Needed only for a key that is no UUIDv7
     #[arg(long, requires = "request_id")]
     retried: bool,
     /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
@@ -80,11 +80,11 @@ pub(super) struct ContextArgs {
     pub(super) context: Option<Bytes>,
 }
 
-/// The option that allows retries of plain writes.
+/// The option that allows a write to take effect twice.
 #[derive(Clone, Debug, Args)]
 pub(super) struct RepeatArgs {
-    /// A repeat of the write is harmless: send it to the next address if its outcome is unknown, or after 1s without an
-    /// answer. A late attempt may replace a newer value
+    /// A repeat of the write is harmless: send it as a new write if a retry can't tell whether it took effect. It may
+    /// then replace a newer value
     #[arg(long)]
     idempotent: bool,
 }
@@ -138,7 +138,7 @@ impl WriteArgs {
     }
 
     /// The options of a write of `key` that nodes may deduplicate. A script repeats its command unchanged, so a request
-    /// id marks a retry. A linearizable key would refuse that mark on an id without a time, and does not need it.
+    /// id marks a possible retry. Only a causal keyspace can use that mark on an id without a time.
     pub(super) async fn deduplicated(
         &self,
         (client, key): (&Client, &KeyArgs),
@@ -151,7 +151,7 @@ impl WriteArgs {
             Some(id) if self.retried || made_ms(id).is_some() => true,
             Some(_) => client.list_keyspaces().await?.into_iter().filter_map(|listed| listed.keyspace).any(is_causal),
         };
-        Ok(WriteOptions { retried, ..self.options(ttl, context) })
+        Ok(WriteOptions { retried, may_be_first: retried && !self.retried, ..self.options(ttl, context) })
     }
 
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {

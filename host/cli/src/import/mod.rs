@@ -13,6 +13,7 @@ mod table;
 mod read_ahead;
 mod repeats;
 mod bad_lines;
+mod retried_batch;
 mod send;
 
 use crate::data::args::WriteArgs;

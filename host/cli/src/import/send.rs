@@ -3,6 +3,7 @@
 use super::SHOWN_MAX;
 use super::bad_lines::{BadLines, SentLine};
 use super::repeats::RepeatedKeys;
+use super::retried_batch::RetriedBatch;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
 use crate::ui::output::remark;
@@ -10,10 +11,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, iter};
 use mks_client::{Client, Error, request_id};
-use mks_proto::v1::batch_result::Result as ItemResult;
-use mks_proto::v1::{
-    BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, RangeRequest, ReadOptions, Show, WriteOptions,
-};
+use mks_proto::v1::{BatchItem, Key, PutStateRequest, RangeRequest, ReadOptions, Show, WriteOptions};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -195,26 +193,27 @@ pub(super) fn expires_within(item: &BatchItem, time: Duration) -> bool {
     item.expires_ms.is_some_and(|at| at > 0 && Duration::from_millis(at) <= then)
 }
 
-/// Writes a batch. A node rejects the whole batch if one item is too large or has just expired. The items are then
-/// retried individually.
+/// Writes a batch. A node rejects the whole batch if one item is too large or has just expired. The items that
+/// are not written yet are then retried individually.
 async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<PutResults, Error> {
     let blames_item = |error: &Error, puts: &[Put]| match error.reason() {
         "INVALID" => puts.iter().any(|put| expires_within(&put.item, CLOCK_OFFSET)),
         reason => reason == "TOO_LARGE",
     };
-    let failures = match write_batch(&client, &puts, &options).await {
+    let mut batch = RetriedBatch::new(puts.iter().map(|put| &put.item).collect(), options.clone());
+    match retry(async || batch.attempt(&client).await, write_pauses()).await {
         Err(error) if blames_item(&error, &puts) => {
-            let mut failures = Vec::new();
-            for one in puts.chunks(1) {
-                match write_batch(&client, one, &options).await {
-                    Err(error) if blames_item(&error, one) => failures.push(Some(PutFailure::from(error))),
-                    done => failures.extend(done?),
+            for at in batch.open() {
+                let mut one = RetriedBatch::new(vec![&puts[at].item], options.clone());
+                match retry(async || one.attempt(&client).await, write_pauses()).await {
+                    Err(error) if !blames_item(&error, &puts[at..=at]) => return Err(error),
+                    done => batch.end_item(at, done.and_then(|()| one.errors().flatten().next().map_or(Ok(()), Err))),
                 }
             }
-            failures
         }
         done => done?,
-    };
+    }
+    let failures: Vec<_> = batch.errors().map(|error| error.map(PutFailure::from)).collect();
     Ok(puts.into_iter().zip(failures).collect())
 }
 
@@ -282,22 +281,6 @@ async fn write_state(
     }
 }
 
-/// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.
-async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> Result<Vec<Option<PutFailure>>, Error> {
-    let items = puts.iter().map(|put| put.item.clone()).collect();
-    let request = BatchRequest { items, options: Some(WriteOptions { request_id: request_id(), ..options.clone() }) };
-    let failure = |result: BatchResult| match result.result {
-        Some(ItemResult::Written(_)) => Ok(None),
-        Some(ItemResult::Error(detail)) => match Error::Refused(Box::new(detail)) {
-            error if error.is_transient() => Err(error),
-            error => Ok(Some(PutFailure::from(error))),
-        },
-        None => Ok(Some(PutFailure { message: "the node returned no result for this item".into(), is_invalid: false })),
-    };
-    let attempt = async || client.batch(request.clone()).await?.results.into_iter().map(failure).collect();
-    retry(attempt, write_pauses()).await
-}
-
 /// The pauses between the attempts of one write. An attempt that meets a rate limit does not count.
 ///
 /// Unlike those of a `Backoff`, they grow linearly, so that all [`TRIES`] attempts fit into about 13 s.
@@ -309,6 +292,7 @@ fn write_pauses() -> impl FnMut(&Error) -> Option<Duration> {
         }
         failures += 1;
         let awaits_quorum = error.reason() == "TIMEOUT" && began.elapsed() < QUORUM_WAIT;
-        (error.is_transient() && failures < TRIES || awaits_quorum).then(|| RETRY_DELAY * failures.min(TRIES))
+        let may_help = error.is_transient() || error.reason() == "CLIENT_CLOCK";
+        (may_help && failures < TRIES || awaits_quorum).then(|| RETRY_DELAY * failures.min(TRIES))
     }
 }
