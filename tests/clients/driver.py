@@ -45,11 +45,9 @@ class Driver:
     async def run(self, request: Request) -> object:
         match request["op"]:
             case "connect":
-                self.client = (Client if self.is_blocking else AsyncClient)(
-                    request["address"],
-                    timeout=request["timeout_ms"] / 1000,
-                    attempt_timeout=request["attempt_timeout_ms"] / 1000,
-                )
+                times: dict[str, Any] = pick(request, "timeout_ms", "attempt_timeout_ms")
+                times = {name.removesuffix("_ms"): ms / 1000 for name, ms in times.items()}
+                self.client = (Client if self.is_blocking else AsyncClient)(request["address"], **times)
             case "create_keyspace":
                 options = pick(request, "linearizable", "if_not_exists")
                 return await self.call(self.client.create_keyspace, request["keyspace"], **options)
@@ -153,9 +151,11 @@ def describe(record: Record) -> dict[str, object]:
 async def main(mode: str) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
     driver = Driver({"blocking": True, "asyncio": False}[mode])
-    tasks = []
+    tasks: set[asyncio.Task[None]] = set()
     while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-        tasks.append(asyncio.create_task(driver.answer(json.loads(line))))
+        task = asyncio.create_task(driver.answer(json.loads(line)))
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
     # A normal exit would wait for the threads of unanswered requests.
     os._exit(0)
 

@@ -8,8 +8,8 @@ interface Request {
   id: number;
   op: string;
   address: string;
-  timeout_ms: number;
-  attempt_timeout_ms: number;
+  timeout_ms?: number;
+  attempt_timeout_ms?: number;
   keyspace: string;
   key: string;
   value: string;

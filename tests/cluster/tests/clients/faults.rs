@@ -4,7 +4,6 @@ use super::driver::{Driver, Key, Pending, number};
 use super::routing::{end_delays, key_on, requests_avoid_slow_nodes};
 use super::suite::{IDS, PLAIN, SEED, Suite, eventually};
 use mks_tests_cluster::Pauses;
-use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ impl Work {
             let change = driver.send(key.op("next_change"));
             assert_eq!(driver.values(key), ["missed"]);
             assert_eq!(change.ok(), "missed");
-            driver.ok(key.op_with("put", json!({"value": "later", "idempotent": true})));
+            driver.ok(key.put("later"));
             // A change may arrive twice.
             eventually("the watch goes on", || driver.ok(key.op("next_change")) == "later");
         });

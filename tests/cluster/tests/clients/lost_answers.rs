@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, Key, Pending, number};
 use super::locks::lock;
-use super::suite::{COUNTERS, IDS, LINEARIZABLE, PLAIN, Suite, eventually};
+use super::suite::{CAUSAL, COUNTERS, IDS, LINEARIZABLE, PLAIN, Suite, eventually};
 use serde_json::{Value, json};
 
 /// Sends a request, and withholds its answer. The connection breaks when `meanwhile` has returned.
@@ -63,17 +63,43 @@ pub(super) fn a_conditional_put_learns_that_it_has_won(suite: &Suite, driver: &D
     assert_eq!(suite.observer.values(&key), ["later"]);
 }
 
-pub(super) fn a_plain_put_is_not_repeated(suite: &Suite, driver: &Driver) {
-    let key = driver.key_in(PLAIN);
-    let error = lose_answer(suite, driver, key.put("first"), || ()).error();
-    assert_eq!(error["may_have_happened"], true, "{error}");
-    assert_eq!(suite.traffic.receivers(&key.name).len(), 1);
+fn wait_for_value(suite: &Suite, key: &Key, value: &str) {
+    eventually("the put is stored", || suite.observer.values(key) == [value]);
 }
 
-pub(super) fn an_idempotent_put_is_repeated(suite: &Suite, driver: &Driver) {
+/// The client's own earlier put is no reason for an unknown outcome.
+pub(super) fn a_plain_put_is_retried(suite: &Suite, driver: &Driver) {
     let key = driver.key_in(PLAIN);
-    lose_answer(suite, driver, key.op_with("put", json!({"value": "first", "idempotent": true})), || ()).ok();
-    assert!(suite.traffic.receivers(&key.name).len() > 1);
+    driver.ok(key.put("first"));
+    lose_answer(suite, driver, key.put("second"), || ()).ok();
+    assert!(suite.traffic.receivers(&key.name).len() > 2);
+    assert_eq!(suite.observer.values(&key), ["second"]);
+}
+
+/// Loses the answer to `put`, which stores "first". Another client replaces that value before the connection breaks.
+fn overtake(suite: &Suite, driver: &Driver, key: &Key, put: Value) -> Pending {
+    lose_answer(suite, driver, put, || {
+        wait_for_value(suite, key, "first");
+        suite.observer.ok(key.put("later"));
+    })
+}
+
+pub(super) fn a_retry_spares_a_later_put(suite: &Suite, driver: &Driver) {
+    let key = driver.key_in(PLAIN);
+    if let Err(error) = overtake(suite, driver, &key, key.put("first")).wait() {
+        assert!(error["reason"] == "OUTCOME_UNKNOWN" && error["may_have_happened"] == true, "{error}");
+    }
+    assert_eq!(suite.observer.values(&key), ["later"]);
+}
+
+pub(super) fn an_idempotent_put_succeeds_beside_another_writer(suite: &Suite, driver: &Driver) {
+    let key = driver.key_in(PLAIN);
+    overtake(suite, driver, &key, key.op_with("put", json!({"value": "first", "idempotent": true}))).ok();
+}
+
+pub(super) fn a_causal_put_leaves_one_sibling(suite: &Suite, driver: &Driver) {
+    let key = driver.key_in(CAUSAL);
+    lose_answer(suite, driver, key.put("first"), || wait_for_value(suite, &key, "first")).ok();
     assert_eq!(suite.observer.values(&key), ["first"]);
 }
 

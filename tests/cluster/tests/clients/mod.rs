@@ -12,6 +12,7 @@ mod locks;
 mod lost_answers;
 mod routing;
 mod faults;
+mod plain_writes;
 mod regions;
 
 use mks_tests_cluster::DEADLINE;
@@ -34,8 +35,11 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(locks::a_release_reports_a_loss_and_spares_the_next_holder);
     suite.each(routing::requests_go_to_owners);
     // Each lost answer costs a connection. After two, the clients must restore theirs, so that a retry finds one.
-    suite.each(lost_answers::a_plain_put_is_not_repeated);
-    suite.each(lost_answers::an_idempotent_put_is_repeated);
+    suite.each(lost_answers::a_plain_put_is_retried);
+    suite.each(lost_answers::a_retry_spares_a_later_put);
+    suite.each(routing::all_nodes_are_used);
+    suite.each(lost_answers::an_idempotent_put_succeeds_beside_another_writer);
+    suite.each(lost_answers::a_causal_put_leaves_one_sibling);
     suite.each(routing::all_nodes_are_used);
     suite.each(lost_answers::an_addition_counts_once);
     suite.each(lost_answers::an_id_is_that_of_the_first_attempt);
@@ -57,4 +61,15 @@ fn all_clients_continue_beside_slow_frozen_and_killed_nodes() {
     for (driver, locks) in suite.drivers.iter().zip(locks) {
         locks.assert_renewed_and_lost(&suite, driver);
     }
+}
+
+#[test]
+fn all_clients_write_plain_keys_while_each_node_fails_in_turn() {
+    plain_writes::no_write_fails(2_400);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn all_clients_write_100_000_plain_keys_while_each_node_fails_in_turn() {
+    plain_writes::no_write_fails(100_000);
 }

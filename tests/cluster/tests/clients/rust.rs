@@ -110,7 +110,8 @@ impl State {
     }
 
     async fn connect(&self, request: &Request) -> Result<Value, Error> {
-        let client = Client::new([request.text("address")])?.with_deadline(request.time("timeout_ms").unwrap());
+        let client =
+            request.time("timeout_ms").into_iter().fold(Client::new([request.text("address")])?, Client::with_deadline);
         // Only the suite's observer does not route.
         let client = if request.0["route"] == false { client } else { client.discover().await? };
         self.client.set(client).unwrap();

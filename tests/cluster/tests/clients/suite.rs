@@ -4,7 +4,7 @@ use super::driver::Driver;
 use super::relay::{Relay, Traffic};
 use mks_client::v1::KeyspaceDefinition;
 use mks_tests_cluster::{Cluster, DEADLINE, NodeSetup, WAIT_MAX, definition};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,6 +38,18 @@ pub(super) struct Suite {
 impl Suite {
     /// Starts the cluster, and connects the drivers. They wait `attempt_timeout` for a silent node.
     pub(super) fn start(attempt_timeout: Duration) -> Self {
+        Self::connected_with(&json!({
+            "timeout_ms": 2 * DEADLINE.as_millis(),
+            "attempt_timeout_ms": attempt_timeout.as_millis(),
+        }))
+    }
+
+    /// Starts the cluster, and connects drivers that set no option.
+    pub(super) fn with_defaults() -> Self {
+        Self::connected_with(&json!({}))
+    }
+
+    fn connected_with(options: &Value) -> Self {
         let behind_relay = |_, setup| NodeSetup { advertised_client_port: Some(RELAY_PORT), ..setup };
         let mut suite = Self {
             drivers: Driver::all(),
@@ -52,12 +64,10 @@ impl Suite {
         }
         suite.runtime.block_on(create_keyspaces(&suite.cluster));
         let connect = |address: SocketAddr| {
-            json!({
-                "op": "connect",
-                "address": address.to_string(),
-                "timeout_ms": 2 * DEADLINE.as_millis(),
-                "attempt_timeout_ms": attempt_timeout.as_millis(),
-            })
+            let mut request = options.clone();
+            request["op"] = "connect".into();
+            request["address"] = address.to_string().into();
+            request
         };
         let mut direct = connect(suite.cluster.node(3).client_address());
         direct["route"] = false.into();
