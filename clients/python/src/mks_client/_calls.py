@@ -321,7 +321,7 @@ class Call:
     def _is_watched(self) -> bool:
         """Whether this is a write that leaves a frozen node before its attempt times out.
 
-        Watching costs a quarter more CPU, so the first attempt of a put in a plain or causal keyspace does without.
+        Watching costs a tenth more CPU, so the first attempt of a put in a plain or causal keyspace does without.
         """
         if not isinstance(self._options, kv.WriteOptions) or self._repeat is Repeat.NEVER:
             return False
