@@ -10,6 +10,7 @@ mod suite;
 mod everyday;
 mod locks;
 mod lost_answers;
+mod import;
 mod routing;
 mod faults;
 mod plain_writes;
@@ -48,6 +49,8 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(lost_answers::a_read_is_repeated);
     suite.each(routing::all_nodes_are_used);
     suite.each(lost_answers::a_lock_is_acquired_and_released);
+    import::the_later_line_of_a_key_wins_after_a_retry(&suite);
+    import::a_retry_spares_a_corrected_value(&suite);
 }
 
 #[test]

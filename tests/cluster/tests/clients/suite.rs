@@ -107,7 +107,7 @@ impl Suite {
         self.runtime.block_on(self.cluster.wait_back(node));
     }
 
-    fn relay_address(&self, node: u64) -> SocketAddr {
+    pub(super) fn relay_address(&self, node: u64) -> SocketAddr {
         SocketAddr::new(self.cluster.node(node).client_address().ip(), RELAY_PORT)
     }
 
