@@ -1,9 +1,9 @@
 //! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
 //! safe.
 
-use crate::clock::ClusterClock;
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
 use crate::queues::Queues;
+use crate::transport::clock::ClusterClock;
 use crate::transport::connect::{
     ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
 };

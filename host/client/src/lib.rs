@@ -65,15 +65,12 @@ mod message;
 mod error;
 mod transport;
 
-mod clock;
 mod queues;
 mod client;
 mod choice;
 mod keyspaces;
 mod discover;
 mod keyspace_kind;
-mod remainder;
-mod attempt;
 mod resend;
 mod kv;
 mod counter;

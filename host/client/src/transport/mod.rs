@@ -13,3 +13,4 @@ pub(crate) mod seeds;
 pub(crate) mod region;
 pub(crate) mod routes;
 pub(crate) mod overruled;
+pub(crate) mod clock;

@@ -7,24 +7,27 @@
 //! in a linearizable keyspace when they reject an attempt that is marked as `retried`, because they record that
 //! rejection with the key.
 
-use crate::attempt::{Node, RETRY_HOLD_MS};
+mod remainder;
+mod attempt;
+
 use crate::choice::Plan;
 use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
-use crate::clock::Stamp;
 use crate::error::{
     Attempt, CLIENT_CLOCK, CONDITION_FAILED, Change, Error, NOT_UPGRADED, OUTCOME_UNKNOWN, allows_failover,
     is_unfinished, may_have_happened,
 };
-use crate::remainder::Remainder;
+use crate::transport::clock::Stamp;
 use crate::transport::connect::{NodeSearch, is_connection_lost};
 use crate::transport::link::error_of;
 use crate::transport::operation::{mismatch, write_options};
+use attempt::{Node, RETRY_HOLD_MS};
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{BatchResponse, BatchResult, ErrorDetail};
+use remainder::Remainder;
 use std::future::Pending;
 use std::pin::{Pin, pin};
 use std::time::Duration;

@@ -3,12 +3,12 @@
 //! Below [`PLAIN_RETRY_LEVEL`], a node would take the retry of a plain write for a new write. So such a retry requires
 //! that level, and the client asks for the kind of the keyspace only if the node answers `NOT_UPGRADED`.
 
+use super::remainder::Remainder;
 use crate::choice::Plan;
 use crate::client::Client;
 use crate::error::{NOT_UPGRADED, OUTCOME_UNKNOWN, detail_of, may_have_happened};
 use crate::keyspace_kind::has_receipts;
 use crate::message::request_id::made_ms;
-use crate::remainder::Remainder;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
 use crate::transport::operation::write_options;

@@ -1,9 +1,9 @@
 //! What a client knows of the cluster's time. A node judges the retry of a plain write by the time in its request id,
 //! and by the latest write that the client had seen.
 
+use super::link::error_of;
 use crate::error::CLIENT_CLOCK;
 use crate::message::request_id::{request_id_at, unix_ms};
-use crate::transport::link::error_of;
 use bytes::Bytes;
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_result::Result as Answer;
