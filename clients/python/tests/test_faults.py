@@ -52,7 +52,7 @@ def test_an_outage_says_how_far_a_write_got_and_ends_a_lock(faulty):
     with Client(first.address, keyspace=faulty.keyspace("--linearizable"), **TIMEOUTS) as client:
         with pytest.raises(errors.LockLost), client.lock("k", ttl=3) as lock, others[0].paused(), others[1].paused():
             with pytest.raises((errors.Timeout, errors.NoAnswer)) as failed:
-                client.keyspace("default").put("k", "v")
+                client.keyspace("default").options(timeout=10).put("k", "v")
             assert failed.value.may_have_happened and failed.value.request_id.version == 7
             assert lock.wait_lost(60)
 
