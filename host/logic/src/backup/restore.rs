@@ -160,6 +160,8 @@ impl KeyRestore {
             || writes.may_lose() && writes.all.len() > 1
             || !writes.has_value() && !is_new;
         let closed_at = closed.map_or(Hlc::ZERO, |restore| Hlc::from_ms(restore.since_ms));
+        // An interrupted attempt may have left a delete on one owner, which the read of a repeat need not meet.
+        let earliest = attempt.repeats_since_ms.map_or(closed_at, |_| closed_at.max(Hlc::from_ms(attempt.wall_ms)));
         let overlapping = keyspace.n.min(state.quorum_width(keyspace.is_linearizable())) + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
@@ -172,7 +174,7 @@ impl KeyRestore {
             backdated_after: is_backdated.then(|| state.closed().clock),
             // A resolver may prefer a backdated value to that of a client.
             leading_after: (writes.may_lose() && !(is_undo && only_missing))
-                .then(|| state.closed().clock.max(closed_at)),
+                .then(|| state.closed().clock.max(earliest)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             last_seen: None,
             context: None,
@@ -222,14 +224,9 @@ impl KeyRestore {
         let leading_after = if is_last { None } else { self.leading_after };
         let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
         let backdated_after = self.backdated_after.or(leading_after);
-        let request = Request {
-            expires_ms,
-            context,
-            condition,
-            backdated_after,
-            last_seen: self.last_seen,
-            ..request(operation)
-        };
+        // A retry of the last write must stay above the leading ones.
+        let last_seen = self.last_seen.max(self.leading_after.map(|after| Hlc(after.0 + index as u64)));
+        let request = Request { expires_ms, context, condition, backdated_after, last_seen, ..request(operation) };
         if self.writes.kind.joins_states() && self.attempt.undo.is_some() {
             // A second replacement, or one that is still on its way, would remove the operations after the first.
             let request_id = Some(item_id(self.attempt.id, fingerprint(&self.key, None)));
