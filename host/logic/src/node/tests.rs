@@ -15,6 +15,7 @@ mod linearizable;
 mod list;
 mod losses;
 mod merging;
+mod once;
 mod order;
 mod owner;
 mod dedup;

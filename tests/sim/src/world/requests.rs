@@ -12,6 +12,7 @@ use crate::clients::operators::is_temp_write;
 use crate::invariants::Replied;
 use crate::mutation::Mutation;
 use crate::plan::MS;
+use mks_logic::coordinator::retry::plausible_made_ms;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::event::{Input, Ticket};
@@ -62,6 +63,11 @@ impl World {
 
     /// Passes a first attempt that was held up to its node.
     pub(crate) fn release_held(&mut self, node: NodeId, ticket: Ticket, mut request: Request) {
+        // No connection lasts through the days that the simulator skips.
+        let now_ms = self.sim.plan.start_ms + self.sim.now_us / MS;
+        if request.request_id.is_some_and(|id| plausible_made_ms(id, now_ms).is_none()) {
+            return;
+        }
         if self.sim.plan.mutation == Some(Mutation::LateAttemptPrompt) {
             request.request_id = None;
         }

@@ -122,6 +122,7 @@ impl Node {
         request: &Request,
     ) -> Result<(), OpError> {
         if let (Turn::Retry { fence }, Some(key)) = (request.turn, request.operation.key()) {
+            self.note_unknown_outcome(client.0, request);
             return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Retry { fence });
         }
         match &request.operation {

@@ -116,7 +116,9 @@ impl Node {
 
     /// Whether a request waits until its deadline even for owners that are away.
     pub(crate) fn waits_for_quorum(&self, waiter: Waiter) -> bool {
-        let Waiter::Item { batch, .. } = waiter else { return false };
+        let waiter =
+            if let Waiter::Plugin(tag) = waiter { self.ops.get(&tag).map(|op| op.waiter) } else { Some(waiter) };
+        let Some(Waiter::Item { batch, .. }) = waiter else { return false };
         matches!(self.ops.get(&batch), Some(Op { kind: OpKind::Batch(op), .. }) if self.timed_out_batches.contains(op))
     }
 

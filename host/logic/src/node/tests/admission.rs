@@ -44,7 +44,7 @@ fn an_oversized_request_is_refused_before_it_starts() {
             other => panic!("{operation:?}: {other:?}"),
         }
     }
-    assert_eq!(sends(&solo.submit(Request::new(batch(2, 16)))).len(), 4, "the limit is inclusive");
+    assert_eq!(sends(&solo.submit(Request::new(batch(2, 16)))).len(), 2, "the limit is inclusive");
 }
 
 #[test]

@@ -104,8 +104,7 @@ fn a_timestamp_years_ahead_affects_only_its_own_key() {
 fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let request = Request { request_id: Some(7), ..put("k") };
-    let out = solo.submit(request.clone());
+    let out = solo.submit(put("k"));
     // An owner refuses the write, and reports a stored timestamp far in the future. This node does not advance its
     // clock that far.
     let latest = timestamp(2 * AHEAD_MAX_MS);
@@ -114,12 +113,6 @@ fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     state.epoch = Epoch(4);
     let second = solo.set_state(&state);
     assert!(own_write(&second).1.written > own_write(&first).1.written);
-
-    assert!(matches!(reply(&solo.after(60_000)), Some(Err(OpError::Timeout { .. }))));
-    state.epoch = Epoch(8);
-    solo.set_state(&state);
-    let third = solo.submit(request);
-    assert!(own_write(&third).1.written > own_write(&second).1.written);
 }
 
 #[test]

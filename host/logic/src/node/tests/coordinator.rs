@@ -330,31 +330,6 @@ fn the_ids_of_batch_items_do_not_collide_with_sequential_request_ids() {
 }
 
 #[test]
-fn a_retry_after_an_unknown_outcome_sends_the_same_version() {
-    let mut solo = solo();
-    let put = || Request { request_id: Some(5), deadline_ms: Some(100), ttl_ms: Some(60_000), ..put("v") };
-    let (_, first) = own_write(&solo.submit(put()));
-    assert!(matches!(reply(&solo.after(100)), Some(Err(OpError::Timeout { acks: 0, .. }))));
-    let out = solo.submit(put());
-    assert_eq!(own_write(&out).1, first, "the version must be identical, or owners would never converge");
-    solo.store_local(&out);
-    assert_eq!(acks(reply(&solo.written(N3, tag(&out), WriteOutcome::Stored))), 2);
-}
-
-#[test]
-fn a_retry_after_an_unknown_outcome_in_an_old_epoch_is_a_new_write() {
-    let mut state = formed(3, (3, 2, 2));
-    let mut solo = Solo::member(1, &state);
-    let put = || Request { request_id: Some(5), deadline_ms: Some(100), ..put("v") };
-    let (_, first) = own_write(&solo.submit(put()));
-    solo.after(100);
-    state.epoch = Epoch(3);
-    solo.set_state(&state);
-    let (_, second) = own_write(&solo.submit(put()));
-    assert!(second.dot != first.dot && second.epoch == Epoch(3));
-}
-
-#[test]
 fn owners_that_differ_are_asked_for_their_records_and_merged() {
     let mut solo = solo();
     let (old, new) = (version(2, 1, timestamp(1), Some("old")), version(3, 1, timestamp(2), Some("new")));

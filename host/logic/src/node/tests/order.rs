@@ -4,6 +4,7 @@ use crate::model::id::NodeId;
 use crate::model::limits::Limits;
 use crate::node::test_cluster::TestCluster;
 use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::message::Message;
 use crate::protocol::operation::Operation;
@@ -87,6 +88,6 @@ fn an_overwritten_value_does_not_return_when_its_write_is_retried() {
     assert!(matches!(cluster.reply(1), Some(Err(_))), "{:?}", cluster.reply(1));
     cluster.submit(1, 4, put("A", 10_000));
     cluster.deliver();
-    assert!(matches!(cluster.reply(4), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", cluster.reply(4));
+    assert!(matches!(cluster.reply(4), Some(Err(OpError::Overtaken))), "{:?}", cluster.reply(4));
     assert_eq!(cluster.read(3, 5), b"B");
 }

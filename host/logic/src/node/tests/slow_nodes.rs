@@ -178,10 +178,12 @@ fn the_retry_of_a_batch_without_a_quorum_waits_for_its_deadline() {
     let mut solo = cut_off();
     let item = Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None };
     let batch = Request::new(Operation::Batch { items: vec![item] });
-    let is_answered = [1, 2, 1].map(|id| {
-        let begun = solo.submit(Request { request_id: Some(id << 32), ..batch.clone() });
-        reply(&solo.store_local(&begun)).is_some()
-    });
-    assert_eq!(is_answered, [true, true, false]);
+    let with_id = |id: u128| Request { request_id: Some(id << 32), ..batch.clone() };
+    for id in [1, 2] {
+        let begun = solo.submit(with_id(id));
+        assert!(reply(&solo.store_local(&begun)).is_some());
+    }
+    let read = own_read(&solo.submit(with_id(1)));
+    assert_eq!(reply(&solo.feed(done(read, Outcome::Found(ReadOutcome::Record(Record::default()))))), None);
     assert!(reply(&solo.after(5_000)).is_some());
 }

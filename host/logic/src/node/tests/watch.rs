@@ -130,7 +130,7 @@ fn a_stale_owner_stores_the_versions_that_its_replay_returns() {
 }
 
 #[test]
-fn the_death_of_a_write_quorum_resets_a_watcher_once() {
+fn the_death_of_a_member_resets_a_watcher_once() {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.state.level = LEVEL;
     (4..=5).for_each(|id| cluster.join(id, &Limits::default()));
@@ -139,10 +139,10 @@ fn the_death_of_a_write_quorum_resets_a_watcher_once() {
     let mut cursor = Cursor::new(true);
     put(&mut cluster, "a", "1");
     assert_eq!(read(&mut cluster, 1, &mut cursor), ["reset", "a=1"]);
-    for (gone, events) in [(2, &[][..]), (3, &["reset", "a=1"])] {
+    for gone in [2, 3] {
         let request = ChangeRequest::Leave { node: NodeId(gone), dead: true };
         cluster.apply(&Entry::Change { request, seen: None });
-        assert_eq!(read(&mut cluster, 1, &mut cursor), events);
+        assert_eq!(read(&mut cluster, 1, &mut cursor), ["reset", "a=1"]);
     }
     assert!(read(&mut cluster, 1, &mut cursor).is_empty());
 }
