@@ -11,27 +11,36 @@ const FUNCTIONS = {
   crdt: ["describe", "update", "merge", "query", "validate", "sample"],
   meaning: ["of"],
   trimming: ["dropBefore"],
+  removals: ["clear", "expire", "restate", "forget"],
   documents: ["replacement"],
   configured: ["check"],
 };
 /** The functions whose contract has an error result. What they throw is a refusal, and no trap. */
-const MAY_REFUSE = new Set("update merge query validate of dropBefore replacement check prepare".split(" "));
+const MAY_REFUSE = new Set([
+  ..."update merge query validate of dropBefore replacement check prepare".split(" "),
+  ...FUNCTIONS.removals,
+]);
 
 /**
  * @param {Record<string, Interface | undefined>} plugin the module plugin.js
  * @param {object} world what the build has added to the world of the component
  * @param {boolean} world.exportsMeaning
  * @param {boolean} world.exportsTrimming
+ * @param {boolean} world.exportsRemovals
  * @param {boolean} world.exportsDocuments
  * @param {boolean} world.exportsCheck
  * @param {typeof mks.parameter | null} world.getParameter
  */
-export function wrap(plugin, { exportsMeaning, exportsTrimming, exportsDocuments, exportsCheck, getParameter }) {
+export function wrap(plugin, world) {
+  const { exportsMeaning, exportsTrimming, exportsRemovals, exportsDocuments, exportsCheck, getParameter } = world;
   if (plugin.crdt && plugin.meaning && !exportsMeaning) {
     throw new Error("the build did not find `meaning`. Define it in plugin.js with `export const meaning =`");
   }
   if (plugin.crdt && plugin.trimming?.dropBefore && !exportsTrimming) {
     throw new Error("the build did not find `trimming`. Define it in plugin.js with `export const trimming =`");
+  }
+  if (plugin.crdt && plugin.removals?.restate && !exportsRemovals) {
+    throw new Error("the build did not find `removals`. Define it in plugin.js with `export const removals =`");
   }
   if (plugin.crdt && plugin.documents?.replacement && !exportsDocuments) {
     throw new Error("the build did not find `documents`. Define it in plugin.js with `export const documents =`");
@@ -82,6 +91,7 @@ function guarded(owner, name) {
       beginCall(name === "sample" ? given : [], 0);
     }
     try {
+      if (name === "forget" && !owner[name]) return given[0];
       if (!owner[name]) throw new TypeError(`plugin.js lacks the function ${name}`);
       return checked(name, owner[name](...given));
     } catch (error) {
@@ -142,6 +152,10 @@ function checked(name, result) {
     case "query":
     case "of":
     case "dropBefore":
+    case "clear":
+    case "expire":
+    case "restate":
+    case "forget":
       expectBytes("result", result);
   }
   return result;

@@ -56,6 +56,14 @@ declare namespace mks {
     dropBefore(state: Uint8Array, cutoff: bigint): Uint8Array;
   }
 
+  /** Keeps deletes, expiry and imports in the states, as `removals.wit` says. A type that trims needs no `clear`. */
+  interface Removals {
+    clear?(state: Uint8Array, now: bigint): Uint8Array;
+    expire(state: Uint8Array, now: bigint): Uint8Array;
+    restate(state: Uint8Array, context: Dot & { now: bigint }): Uint8Array;
+    forget?(state: Uint8Array, stable: bigint): Uint8Array;
+  }
+
   /** Returns the operation that replaces the whole value, so that the data type takes puts and gets. */
   interface Documents {
     replacement(value: Uint8Array): Uint8Array;

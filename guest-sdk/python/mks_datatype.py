@@ -1,5 +1,7 @@
 """Exports the functions of plugin.py as the world `datatype`."""
 
+from typing import Any
+
 import mks_project
 import mks_runtime
 from componentize_py_types import Err
@@ -14,6 +16,8 @@ if hasattr(plugin, "meaning") != mks_project.EXPORTS_MEANING:
     raise ImportError("the build can't tell whether to export `meaning`. Define it in plugin.py with `def meaning(`")
 if hasattr(plugin, "drop_before") != mks_project.EXPORTS_TRIMMING:
     raise ImportError("the build can't tell whether to export `drop_before`. Define it with `def drop_before(`")
+if hasattr(plugin, "restate") != mks_project.EXPORTS_REMOVALS:
+    raise ImportError("the build can't tell whether to export `restate`. Define it with `def restate(`")
 if hasattr(plugin, "put_operation") != mks_project.EXPORTS_DOCUMENTS:
     raise ImportError("the build can't tell whether to export `put_operation`. Define it with `def put_operation(`")
 
@@ -59,6 +63,23 @@ class Meaning:
 class Trimming:
     def drop_before(self, state: bytes, cutoff: int) -> bytes:
         return answer(lambda: as_bytes("the result of drop_before", plugin.drop_before(state, cutoff)))
+
+
+class Removals:
+    def clear(self, state: bytes, now: int) -> bytes:
+        return answer(lambda: as_bytes("the result of clear", plugin.clear(state, now)))
+
+    def expire(self, state: bytes, now: int) -> bytes:
+        return answer(lambda: as_bytes("the result of expire", plugin.expire(state, now)))
+
+    def restate(self, state: bytes, context: Any) -> bytes:
+        given = Context(Dot(context.node, context.incarnation, context.counter), context.now)
+        return answer(lambda: as_bytes("the result of restate", plugin.restate(state, given)))
+
+    def forget(self, state: bytes, stable: int) -> bytes:
+        if not hasattr(plugin, "forget"):
+            return state
+        return answer(lambda: as_bytes("the result of forget", plugin.forget(state, stable)))
 
 
 class Documents:

@@ -26,6 +26,9 @@ pub mod meanings;
 pub mod trimmable;
 
 #[rustfmt::skip]
+pub mod removable;
+
+#[rustfmt::skip]
 pub mod replaceable;
 
 #[rustfmt::skip]

@@ -52,11 +52,13 @@
 
 use crate::bindings::datatype::exports::my_key_store::datatype::crdt;
 use crate::bindings::datatype::my_key_store::common::types::Info;
+use crate::bindings::removable::exports::my_key_store::removals::removals;
 use crate::bindings::replaceable::exports::my_key_store::documents::documents;
 use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
 use crate::bindings::trimmable::exports::my_key_store::trimming::trimming;
 use crate::codec::{Malformed, Reader, Writer};
 use core::marker::PhantomData;
+use mks_laws::Edit;
 
 /// The unique id (dot) and the time of an update. On WASI, random numbers and the clock follow from them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -178,6 +180,39 @@ pub trait Trimming: DataType {
     fn drop_before(state: &mut Self::State, cutoff: u64);
 }
 
+/// A data type that keeps deletes, expiry and imports in its states. Export it with
+/// [`export_removals!`](crate::export_removals). All times are those of [`Context::now`].
+pub trait Removals: DataType {
+    /// Returns what a delete leaves of `state`. Joined with any state, it removes all content that `state` has or has
+    /// had, and spares the updates that `state` has not seen.
+    ///
+    /// Nodes don't call it for a type with [`Trimming`]. Each other type must replace the default.
+    fn clear(state: Self::State, now: u64) -> Self::State {
+        Self::expire(state, now)
+    }
+
+    /// Returns the start of the next value, after `state` has expired. It has no content, and keeps the removals.
+    ///
+    /// Another replica may have renewed `state`. So the result must remove no content from `state` in a join.
+    fn expire(state: Self::State, now: u64) -> Self::State {
+        let _ = (state, now);
+        Self::State::default()
+    }
+
+    /// Returns a state with the same value, as if one update with `context` had written it. The deletes and removals
+    /// that `state` has met before must not remove that content. No update has the actor of `context`.
+    ///
+    /// # Errors
+    /// If the value can't be written as one update. The client receives the error text.
+    fn restate(state: Self::State, context: &Context) -> Result<Self::State, String>;
+
+    /// Drops what remembers the removals up to the time `stable`, and keeps the value. `state` includes every state
+    /// that was written without knowledge of these removals.
+    fn forget(state: &mut Self::State, stable: u64) {
+        let _ = (state, stable);
+    }
+}
+
 /// A data type whose value can also be written and read as a whole, so that its keyspaces take puts and gets. A get
 /// returns the answer to the empty question. Export it with [`export_documents!`](crate::export_documents).
 pub trait Documents {
@@ -283,6 +318,27 @@ impl<D: Trimming> Plain<D> {
     }
 }
 
+impl<D: Removals> Plain<D> {
+    pub(crate) fn edit(state: &[u8], edit: Edit) -> Result<Vec<u8>, String> {
+        let mut state = decode(state)?;
+        let edited = encode(&match edit {
+            Edit::Clear(now) => D::clear(state, now),
+            Edit::Expire(now) => D::expire(state, now),
+            Edit::Restate { node, incarnation, counter, now } => {
+                D::restate(state, &Context { node, incarnation, counter, now })?
+            }
+            Edit::Forget(stable) => {
+                D::forget(&mut state, stable);
+                state
+            }
+        });
+        if D::READS_BACK {
+            Self::validate(&edited).map_err(unreadable)?;
+        }
+        Ok(edited)
+    }
+}
+
 /// Connects a [`DataType`] to the component's exports, through the `Guest` traits that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -334,6 +390,25 @@ impl<D: DataType<State: Summary>> crdt_delta::Guest for Exported<D> {
 impl<D: Trimming> trimming::Guest for Exported<D> {
     fn drop_before(state: Vec<u8>, cutoff: u64) -> Result<Vec<u8>, String> {
         Plain::<D>::drop_before(&state, cutoff)
+    }
+}
+
+impl<D: Removals> removals::Guest for Exported<D> {
+    fn clear(state: Vec<u8>, now: u64) -> Result<Vec<u8>, String> {
+        Plain::<D>::edit(&state, Edit::Clear(now))
+    }
+
+    fn expire(state: Vec<u8>, now: u64) -> Result<Vec<u8>, String> {
+        Plain::<D>::edit(&state, Edit::Expire(now))
+    }
+
+    fn restate(state: Vec<u8>, context: removals::Context) -> Result<Vec<u8>, String> {
+        let removals::Context { node, incarnation, counter, now } = context;
+        Plain::<D>::edit(&state, Edit::Restate { node, incarnation, counter, now })
+    }
+
+    fn forget(state: Vec<u8>, stable: u64) -> Result<Vec<u8>, String> {
+        Plain::<D>::edit(&state, Edit::Forget(stable))
     }
 }
 
@@ -399,6 +474,24 @@ macro_rules! export_trimming {
             use super::*;
             type Exported = $crate::data_type::Exported<$data_type>;
             $crate::bindings::trimmable::export!(Exported with_types_in $crate::bindings::trimmable);
+        }
+    };
+}
+
+/// Exports [`data_type::Removals`](crate::data_type::Removals). Use it once per crate, beside the macro that exports
+/// the data type. On native targets, it only checks that the type implements the trait.
+#[macro_export]
+macro_rules! export_removals {
+    ($data_type:ty) => {
+        const _: () = {
+            const fn fits<D: $crate::data_type::Removals>() {}
+            fits::<$data_type>();
+        };
+        #[cfg(target_arch = "wasm32")]
+        mod __mks_export_removals {
+            use super::*;
+            type Exported = $crate::data_type::Exported<$data_type>;
+            $crate::bindings::removable::export!(Exported with_types_in $crate::bindings::removable);
         }
     };
 }

@@ -20,7 +20,7 @@
 mod engine;
 mod raw_data_type;
 
-use crate::data_type::{Context, DataType, Plain, PlainEffect, Summary, Trimming, decode, encode};
+use crate::data_type::{Context, DataType, Plain, PlainEffect, Removals, Summary, Trimming, decode, encode};
 use crate::inspector::{Finding, Inspector, Row};
 use crate::parameters::{self, Configured};
 use crate::raw_data_type::RawDataType;
@@ -28,7 +28,7 @@ use crate::resolver::{self, Resolver, Sibling, Verdict};
 use crate::values::{self, Moment, Outcome, ValueResolver};
 use core::fmt;
 use core::marker::PhantomData;
-use mks_laws::{Answer, DataType as TestedType, Effect, Life, Resolver as Tested, Update, Version};
+use mks_laws::{Answer, DataType as TestedType, Edit, Effect, Life, Resolver as Tested, Update, Version};
 
 pub use engine::{Opened, assert_engine, assert_indexed_engine, check_engine, check_indexed_engine};
 pub use mks_laws::{Broken, Disk, Law, Options, Passed};
@@ -55,7 +55,7 @@ pub fn check_value_resolver<R: ValueResolver>(options: &Options) -> Result<Passe
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Broken>> {
-    mks_laws::check_data_type(&Native::<D> { diff: None, drop_before: None, kind: PhantomData }, options)
+    mks_laws::check_data_type(&Native::<D>::PLAIN, options)
 }
 
 /// Like [`check_data_type`], but also checks that [`Summary::diff`] returns all that a peer's state lacks.
@@ -63,7 +63,7 @@ pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Bro
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_delta_data_type<D: DataType<State: Summary>>(options: &Options) -> Result<Passed, Box<Broken>> {
-    mks_laws::check_data_type(&Native::<D> { diff: Some(diff::<D>), drop_before: None, kind: PhantomData }, options)
+    mks_laws::check_data_type(&Native::<D> { diff: Some(diff::<D>), ..Native::PLAIN }, options)
 }
 
 /// Like [`check_data_type`], and also checks [`Trimming::drop_before`].
@@ -71,7 +71,7 @@ pub fn check_delta_data_type<D: DataType<State: Summary>>(options: &Options) -> 
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_trimming_data_type<D: Trimming>(options: &Options) -> Result<Passed, Box<Broken>> {
-    let native = Native::<D> { diff: None, drop_before: Some(Plain::<D>::drop_before), kind: PhantomData };
+    let native = Native::<D> { drop_before: Some(Plain::<D>::drop_before), ..Native::PLAIN };
     mks_laws::check_data_type(&native, options)
 }
 
@@ -82,6 +82,34 @@ pub fn check_trimming_data_type<D: Trimming>(options: &Options) -> Result<Passed
 #[track_caller]
 pub fn assert_trimming_data_type<D: Trimming>() {
     assert_passed(check_trimming_data_type::<D>(&Options::default()));
+}
+
+/// Like [`check_data_type`], and also checks [`Removals`]. It is for a type without [`Trimming`].
+///
+/// # Errors
+/// The smallest counterexample found.
+pub fn check_removals<D: Removals>(options: &Options) -> Result<Passed, Box<Broken>> {
+    mks_laws::check_data_type(&Native::<D> { edit: Some(Plain::<D>::edit), ..Native::PLAIN }, options)
+}
+
+/// Runs [`check_removals`] with the default options.
+///
+/// # Panics
+/// If the data type violates a law, or refuses every operation.
+#[track_caller]
+pub fn assert_removals<D: Removals>() {
+    assert_passed(check_removals::<D>(&Options::default()));
+}
+
+/// Like [`assert_trimming_data_type`], and also checks [`Removals`].
+///
+/// # Panics
+/// If the data type violates a law, or refuses every operation.
+#[track_caller]
+pub fn assert_trimming_and_removals<D: Trimming + Removals>() {
+    let native =
+        Native::<D> { drop_before: Some(Plain::<D>::drop_before), edit: Some(Plain::<D>::edit), ..Native::PLAIN };
+    assert_passed(mks_laws::check_data_type(&native, &Options::default()));
 }
 
 /// Asserts that a resolver passes [`check_resolver`] with the default [`Options`].
@@ -358,11 +386,18 @@ impl<R: ValueResolver> Tested for ByValue<R> {
 
 type Diff = fn(&[u8], &[u8]) -> Result<Option<Vec<u8>>, String>;
 type DropBefore = fn(&[u8], u64) -> Result<Vec<u8>, String>;
+type EditState = fn(&[u8], Edit) -> Result<Vec<u8>, String>;
 
 struct Native<D> {
     diff: Option<Diff>,
     drop_before: Option<DropBefore>,
+    edit: Option<EditState>,
     kind: PhantomData<D>,
+}
+
+impl<D> Native<D> {
+    /// A data type without optional exports.
+    const PLAIN: Self = Self { diff: None, drop_before: None, edit: None, kind: PhantomData };
 }
 
 fn diff<D: DataType<State: Summary>>(ours: &[u8], theirs: &[u8]) -> Result<Option<Vec<u8>>, String> {
@@ -403,5 +438,13 @@ impl<D: DataType> TestedType for Native<D> {
 
     fn drop_before(&self, _: Life, state: &[u8], cutoff: u64) -> Result<Result<Vec<u8>, String>, String> {
         self.drop_before.map(|drop_before| drop_before(state, cutoff)).ok_or_else(|| "it does not trim".into())
+    }
+
+    fn keeps_removals(&self) -> bool {
+        self.edit.is_some()
+    }
+
+    fn edit(&self, state: &[u8], edit: Edit) -> Result<Result<Vec<u8>, String>, String> {
+        self.edit.map(|call| call(state, edit)).ok_or_else(|| "it keeps no removals".into())
     }
 }

@@ -20,13 +20,14 @@ struct World {
     derives: &'static [&'static str],
 }
 
-const WORLDS: [World; 15] = [
+const WORLDS: [World; 16] = [
     World { name: "resolver", contract: "resolver", derives: &[] },
     World { name: "settling", contract: "resolver", derives: &[] },
     World { name: "datatype", contract: "datatype", derives: &[] },
     World { name: "summaries", contract: "datatype", derives: &[] },
     World { name: "meanings", contract: "meaning", derives: &[] },
     World { name: "trimmable", contract: "trimming", derives: &[] },
+    World { name: "removable", contract: "removals", derives: &[] },
     World { name: "replaceable", contract: "documents", derives: &[] },
     World { name: "storage-adapter", contract: "storage-adapter", derives: &["PartialEq", "Eq"] },
     World { name: "seeing", contract: "storage-adapter", derives: &[] },

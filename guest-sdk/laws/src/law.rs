@@ -104,6 +104,8 @@ pub enum Law {
     Summary,
     /// Replicas that have received all updates store the same bytes, or states with the same meaning.
     Convergence,
+    /// A delete, an expiry or an import changes a data type's value by no more and no less than `removals.wit` says.
+    Removal,
     /// A storage engine behaves like a sorted map, including across restarts.
     Map,
     /// A view of a storage engine is a snapshot that later writes do not change.
@@ -138,6 +140,7 @@ impl Law {
             Self::Validity => "validity",
             Self::Summary => "summary",
             Self::Convergence => "convergence",
+            Self::Removal => "removal",
             Self::Map => "map",
             Self::View => "view",
             Self::Crash => "crash",
@@ -165,6 +168,7 @@ impl Law {
             Self::Validity => "validate accepts what the type made, and merge takes what validate accepts",
             Self::Summary => "diff(a, summary(b)) completes b, and is none when b lacks nothing",
             Self::Convergence => "replicas that have received all updates hold the same state",
+            Self::Removal => "deletes and removals hold in each merge, and spare later updates and imports",
             Self::Map => "an engine holds what a sorted map would, also after it was closed and opened again",
             Self::View => "a view is a snapshot: later writes do not change it",
             Self::Crash => "after a power cut there are all batches up to one of them, and all synced ones",
@@ -193,6 +197,7 @@ impl Law {
             Self::Delta => "send all that the update changed, tombstones included, or no delta at all",
             Self::Growth => "remove duplicates in merge, and bound what is remembered",
             Self::Validity => "validate must accept exactly what decodes and encodes to the same bytes",
+            Self::Removal => "keep what was removed apart from the content, and give restated content new ids",
             Self::Map => "apply the changes of a batch in order, and write all of them to the files",
             Self::View => "copy what is overwritten while a view is open, and keep the files that it reads",
             Self::Crash => {

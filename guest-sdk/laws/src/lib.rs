@@ -41,6 +41,7 @@
 // Plugins are built without the checker. Otherwise a change of the checker could change their hashes.
 #[cfg_attr(target_arch = "wasm32", allow(dead_code, reason = "only the checker generates values"))]
 mod random;
+mod edit;
 #[cfg(not(target_arch = "wasm32"))]
 mod literal;
 #[cfg(not(target_arch = "wasm32"))]
@@ -68,6 +69,7 @@ mod disk;
 #[cfg(not(target_arch = "wasm32"))]
 mod engine;
 
+pub use edit::Edit;
 pub use random::Random;
 #[cfg(not(target_arch = "wasm32"))]
 pub use {

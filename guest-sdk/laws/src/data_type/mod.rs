@@ -1,10 +1,12 @@
 //! Checks that a data type (CRDT) obeys laws such as commutativity, on random sequences of operations and messages.
 
 mod trimming;
+mod removals;
 mod documents;
 
 use crate::UNREADABLE;
 use crate::coverage::{Coverage, Gap};
+use crate::edit::Edit;
 use crate::history::{CLOCK_START, History, MILLISECOND, Simulation, name};
 use crate::law::{Broken, Law, Life, Options, Passed, Rigor, Violation, ensure, failed, show};
 use crate::literal::literal;
@@ -114,6 +116,19 @@ pub trait DataType {
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the state.
     fn drop_before(&self, _life: Life, _state: &[u8], _cutoff: u64) -> CallResult<Vec<u8>> {
         Err("it does not trim".into())
+    }
+
+    /// Whether the data type exports `removals`, and so has [`Self::edit`].
+    fn keeps_removals(&self) -> bool {
+        false
+    }
+
+    /// Calls a function of `removals`.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the state.
+    fn edit(&self, _state: &[u8], _edit: Edit) -> CallResult<Vec<u8>> {
+        Err("it keeps no removals".into())
     }
 
     /// Returns the operation that replaces the whole value by `value`, or `None` if the data type takes no puts.
@@ -231,6 +246,7 @@ pub(crate) fn run(data_type: &impl DataType, history: &History<Operation>) -> Re
         states: vec![None; history.replicas.into()],
         collected: None,
         earliest: None,
+        first_op: Vec::new(),
         has_deltas: false,
         timeline: Timeline::of(data_type),
         coverage: Coverage { passed: Passed { cases: 1, ..Passed::default() }, ..Coverage::default() },
@@ -425,6 +441,8 @@ struct Replicas<'a, D> {
     collected: Option<Vec<u8>>,
     /// The state after the first update.
     earliest: Option<Vec<u8>>,
+    /// The first operation that the data type has accepted.
+    first_op: Vec<u8>,
     /// Whether an update has returned a delta.
     has_deltas: bool,
     timeline: Timeline,
@@ -455,8 +473,10 @@ impl<D: DataType> Replicas<'_, D> {
         let reason = || format!("{how} it is {}, on the replicas {}", show(collected), show(first));
         self.checker.ensure_same([collected, first], law, reason)?;
         self.checker.check_queries(first)?;
-        self.checker.check_trimming_of_all(first, self.earliest.as_ref().unwrap_or(first))?;
-        self.checker.check_replacement(self.earliest.as_ref().unwrap_or(first), first, self.timeline.end())?;
+        let earliest = self.earliest.as_ref().unwrap_or(first);
+        self.checker.check_trimming_of_all(first, earliest)?;
+        self.checker.check_removals([first, earliest], &self.first_op, self.timeline.end() + MILLISECOND)?;
+        self.checker.check_replacement(earliest, first, self.timeline.end())?;
         // A library's decoder need not be canonical, and may exhaust its memory on damaged bytes.
         if self.checker.meaning(first)?.is_none() {
             self.checker.check_corrupt_states(first)?;
@@ -497,7 +517,9 @@ impl<D: DataType> Simulation<Operation> for Replicas<'_, D> {
         self.checker
             .ensure_same([&state, &same], Law::Repetition, || format!("{} twice is {}", show(&state), show(&same)))?;
         self.has_deltas |= delta.is_some();
-        self.earliest.get_or_insert_with(|| state.clone());
+        if self.earliest.is_none() {
+            (self.earliest, self.first_op) = (Some(state.clone()), operation.op.clone());
+        }
         self.collect(delta.as_ref().unwrap_or(&state))?;
         self.states[usize::from(at)] = Some(state);
         Ok(())

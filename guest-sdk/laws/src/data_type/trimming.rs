@@ -8,7 +8,7 @@ use crate::law::{Law, Life, Violation, ensure, failed, show};
 const END: u64 = u64::MAX / 2;
 
 impl<D: DataType> Checker<'_, D> {
-    fn trimmed(&self, state: &[u8], cutoff: u64) -> Result<Vec<u8>, Violation> {
+    pub(super) fn trimmed(&self, state: &[u8], cutoff: u64) -> Result<Vec<u8>, Violation> {
         let refused =
             |reason| Violation { law: Law::Validity, reason: format!("drop-before refuses {}: {reason}", show(state)) };
         let trimmed = self.data_type.drop_before(Life::Fresh, state, cutoff).map_err(failed)?.map_err(refused)?;

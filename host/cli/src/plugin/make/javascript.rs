@@ -28,6 +28,7 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let extensions = Extensions {
         exports_meaning: script::defines(&source, "export const meaning"),
         exports_trimming: script::defines(&source, "export const trimming"),
+        exports_removals: script::defines(&source, "export const removals") && source.contains("restate"),
         exports_documents: script::defines(&source, "export const documents") && source.contains("replacement"),
         reads_parameters,
         exports_check: reads_parameters && script::defines(&source, "export const configured"),
@@ -67,8 +68,14 @@ fn install_packages(directory: &Path) -> Result<()> {
 
 /// The module that jco starts with. It imports the runtime first, so that libraries find its globals while they load.
 fn main_module(runtime: &Path, extensions: Extensions) -> String {
-    let Extensions { exports_meaning, exports_trimming, exports_documents, reads_parameters, exports_check } =
-        extensions;
+    let Extensions {
+        exports_meaning,
+        exports_trimming,
+        exports_removals,
+        exports_documents,
+        reads_parameters,
+        exports_check,
+    } = extensions;
     let runtime = runtime.file_name().unwrap_or_default().display();
     let get_parameter = if reads_parameters {
         "import { get as getParameter } from 'my-key-store:parameters/parameters@0.1.0';"
@@ -81,9 +88,11 @@ fn main_module(runtime: &Path, extensions: Extensions) -> String {
          {get_parameter}\n\
          export * from './plugin.js';\n\
          const world = {{ exportsMeaning: {exports_meaning}, exportsTrimming: {exports_trimming},\n\
-         exportsDocuments: {exports_documents}, exportsCheck: {exports_check}, getParameter }};\n\
+         exportsRemovals: {exports_removals}, exportsDocuments: {exports_documents},\n\
+         exportsCheck: {exports_check}, getParameter }};\n\
          const wrapped = wrap(plugin, world);\n\
-         export const {{ resolve, settle, crdt, meaning, trimming, documents, inspect, configured }} = wrapped;\n"
+         export const {{ resolve, settle, crdt, meaning, trimming, removals, documents, inspect, configured }} =\n\
+         wrapped;\n"
     )
 }
 

@@ -85,6 +85,7 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let extensions = Extensions {
         exports_meaning: world.name == DATATYPE.name && script::defines(&source, "def meaning"),
         exports_trimming: world.name == DATATYPE.name && script::defines(&source, "def drop_before"),
+        exports_removals: world.name == DATATYPE.name && script::defines(&source, "def restate"),
         exports_documents: world.name == DATATYPE.name && script::defines(&source, "def put_operation"),
         reads_parameters,
         exports_check: reads_parameters && script::defines(&source, "def check_parameters"),
@@ -133,12 +134,13 @@ fn lock(tools: &Path) -> std::io::Result<File> {
 fn project_module(project: &Project, extensions: Extensions) -> String {
     let flag = |is_set: bool| if is_set { "True" } else { "False" };
     format!(
-        "NAME = {}\nVERSION = {}\nEXPORTS_MEANING = {}\nEXPORTS_TRIMMING = {}\nEXPORTS_DOCUMENTS = {}\n\
-         READS_PARAMETERS = {}\nEXPORTS_CHECK = {}\n",
+        "NAME = {}\nVERSION = {}\nEXPORTS_MEANING = {}\nEXPORTS_TRIMMING = {}\nEXPORTS_REMOVALS = {}\n\
+         EXPORTS_DOCUMENTS = {}\nREADS_PARAMETERS = {}\nEXPORTS_CHECK = {}\n",
         json!(project.name),
         json!(project.version),
         flag(extensions.exports_meaning),
         flag(extensions.exports_trimming),
+        flag(extensions.exports_removals),
         flag(extensions.exports_documents),
         flag(extensions.reads_parameters),
         flag(extensions.exports_check)

@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 pub(super) const WORLD: &str = "mks-extended";
 const MEANING: &str = include_str!("../../../../../proto/plugin/meaning.wit");
 const TRIMMING: &str = include_str!("../../../../../proto/plugin/trimming.wit");
+const REMOVALS: &str = include_str!("../../../../../proto/plugin/removals.wit");
 const DOCUMENTS: &str = include_str!("../../../../../proto/plugin/documents.wit");
 const PARAMETERS: &str = include_str!("../../../../../proto/plugin/parameters.wit");
 
@@ -20,6 +21,7 @@ const PARAMETERS: &str = include_str!("../../../../../proto/plugin/parameters.wi
 pub(super) struct Extensions {
     pub(super) exports_meaning: bool,
     pub(super) exports_trimming: bool,
+    pub(super) exports_removals: bool,
     pub(super) exports_documents: bool,
     pub(super) reads_parameters: bool,
     pub(super) exports_check: bool,
@@ -31,6 +33,7 @@ pub(super) fn extend_world(wit: &Path, world: &str, extensions: Extensions) -> R
         (true, "import my-key-store:author/debug@0.1.0;"),
         (extensions.exports_meaning, "export my-key-store:meaning/meaning@0.1.0;"),
         (extensions.exports_trimming, "export my-key-store:trimming/trimming@0.1.0;"),
+        (extensions.exports_removals, "export my-key-store:removals/removals@0.1.0;"),
         (extensions.exports_documents, "export my-key-store:documents/documents@0.1.0;"),
         (extensions.reads_parameters, "import my-key-store:parameters/parameters@0.1.0;"),
         (extensions.exports_check, "export my-key-store:parameters/configured@0.1.0;"),
@@ -41,6 +44,7 @@ pub(super) fn extend_world(wit: &Path, world: &str, extensions: Extensions) -> R
         ("deps/author/author.wit", AUTHOR),
         ("deps/meaning/meaning.wit", MEANING),
         ("deps/trimming/trimming.wit", TRIMMING),
+        ("deps/removals/removals.wit", REMOVALS),
         ("deps/documents/documents.wit", DOCUMENTS),
         ("deps/parameters/parameters.wit", PARAMETERS),
         ("mks.wit", text.as_str()),

@@ -10,13 +10,14 @@ use wit_bindgen_core::wit_parser::{LiftLowerAbi, Resolve, WorldId, WorldItem};
 use wit_component::{StringEncoding, embed_component_metadata};
 
 /// The contracts, each after those that it uses.
-const CONTRACTS: [&str; 12] = [
+const CONTRACTS: [&str; 13] = [
     include_str!("../../../../../proto/plugin/common.wit"),
     include_str!("../../../../../proto/plugin/author.wit"),
     include_str!("../../../../../proto/plugin/parameters.wit"),
     include_str!("../../../../../proto/plugin/datatype.wit"),
     include_str!("../../../../../proto/plugin/meaning.wit"),
     include_str!("../../../../../proto/plugin/trimming.wit"),
+    include_str!("../../../../../proto/plugin/removals.wit"),
     include_str!("../../../../../proto/plugin/documents.wit"),
     include_str!("../../../../../proto/plugin/resolver.wit"),
     include_str!("../../../../../proto/plugin/inspector.wit"),
@@ -68,7 +69,9 @@ impl World {
     const fn optional(self) -> &'static [&'static str] {
         match self {
             Self::Resolver | Self::ValueResolver | Self::Inspector => &[PARAMETERIZED, CHECKING],
-            Self::Datatype => &["meanings", "summaries", "trimmable", "replaceable", PARAMETERIZED, CHECKING],
+            Self::Datatype => {
+                &["meanings", "summaries", "trimmable", "removable", "replaceable", PARAMETERIZED, CHECKING]
+            }
             Self::StorageEngine => &["disk-access", "locating", "measuring", "upgrading"],
             Self::StorageAdapter | Self::ValueAdapter => &[],
         }

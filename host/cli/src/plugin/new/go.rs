@@ -26,6 +26,8 @@ const SDK: &[(&str, &str)] = embed!("guest-sdk/go":
     "meaning/meaning.go",
     "parameters/imports_wasip1.go",
     "parameters/parameters.go",
+    "removals/exports_wasip1.go",
+    "removals/removals.go",
     "resolver/exports_wasip1.go",
     "resolver/resolver.go",
     "trimming/exports_wasip1.go",
