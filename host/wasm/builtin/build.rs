@@ -44,8 +44,14 @@ const UNBOUND_VALIDATORS: [(&str, &str); 1] = [("json-schema", "json-schema")];
 /// The resolvers that a cluster installs with parameters, as (directory, plugin name).
 const UNBOUND_RESOLVERS: [(&str, &str); 1] = [("highest-field", "highest-field")];
 /// The paths that the built-in plugins depend on, besides their own. A change to any of them rebuilds the plugins.
-const SOURCES: [&str; 5] =
-    ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src", "plugins/json-text"];
+const SOURCES: [&str; 6] = [
+    "Cargo.lock",
+    "guest-sdk/Cargo.toml",
+    "guest-sdk/laws",
+    "guest-sdk/src",
+    "plugins/counter-totals",
+    "plugins/json-text",
+];
 
 fn main() -> Result<()> {
     let crate_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);

@@ -7,41 +7,9 @@
 //! 6.
 
 use mks_guest_sdk::Random;
-use mks_guest_sdk::codec::{Malformed, Reader, Writer};
-use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
-use std::collections::BTreeMap;
+use mks_guest_sdk::data_type::{Change, Context, DataType, Removals, command};
 
-/// The total that each actor has added. Zero totals are omitted, so that the encoding is canonical.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Totals(BTreeMap<Actor, u64>);
-
-impl State for Totals {
-    fn join(&mut self, other: Self) {
-        for (actor, total) in other.0 {
-            let held = self.0.entry(actor).or_default();
-            *held = total.max(*held);
-        }
-    }
-
-    fn write(&self, out: &mut Writer) {
-        for ((node, incarnation), total) in &self.0 {
-            out.number(*node).number(*incarnation).number(*total);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut totals = BTreeMap::new();
-        while !reader.is_at_end() {
-            let actor = (reader.number()?, reader.number()?);
-            let total = reader.number()?;
-            if total == 0 {
-                return Err(Malformed("a total of nothing"));
-            }
-            totals.insert(actor, total);
-        }
-        Ok(Self(totals))
-    }
-}
+type Totals = mks_counter_totals::Totals<1>;
 
 /// The `g-counter` data type: a counter that can only increase.
 #[derive(Debug)]
@@ -60,18 +28,13 @@ impl DataType for GCounter {
             ("add", amount) => amount.parse().map_err(|_| format!("`{amount}` is no number from 0 to 2^64 - 1"))?,
             (other, _) => return Err(format!("a g-counter knows `add` and `add N`, not `{other}`")),
         };
-        let held = state.0.get(&context.actor()).copied().unwrap_or_default();
-        let total = held.checked_add(amount).ok_or("this counter would go beyond 2^64 - 1")?;
-        let mut delta = Totals::default();
-        if amount > 0 {
-            delta.0.insert(context.actor(), total);
-        }
+        let delta = state.raised(context.actor(), 0, amount).ok_or("this counter would go beyond 2^64 - 1")?;
         Ok(Change::silent(delta))
     }
 
     fn query(state: &Totals, question: &[u8]) -> Result<Vec<u8>, String> {
         match command(question)? {
-            ("", "") => Ok(state.0.values().map(|total| u128::from(*total)).sum::<u128>().to_string().into_bytes()),
+            ("", "") => Ok(state.value().to_string().into_bytes()),
             (other, _) => Err(format!("a g-counter answers the empty question, not `{other}`")),
         }
     }
@@ -82,12 +45,31 @@ impl DataType for GCounter {
     }
 }
 
+impl Removals for GCounter {
+    fn clear(state: Totals, now: u64) -> Totals {
+        state.clear(now)
+    }
+
+    fn expire(state: Totals, now: u64) -> Totals {
+        state.expire(now)
+    }
+
+    fn restate(state: Totals, context: &Context) -> Result<Totals, String> {
+        Ok(state.restate(context.now))
+    }
+
+    fn forget(state: &mut Totals, stable: u64) {
+        state.forget(stable);
+    }
+}
+
 mks_guest_sdk::export_data_type!(GCounter);
+mks_guest_sdk::export_removals!(GCounter);
 
 #[cfg(test)]
 mod tests {
     use super::GCounter;
-    use mks_guest_sdk::testing::{Replica, assert_data_type};
+    use mks_guest_sdk::testing::{Replica, assert_removals};
 
     #[test]
     fn each_increment_counts_once_however_often_states_are_merged() {
@@ -116,6 +98,6 @@ mod tests {
 
     #[test]
     fn it_satisfies_the_laws() {
-        assert_data_type::<GCounter>();
+        assert_removals::<GCounter>();
     }
 }

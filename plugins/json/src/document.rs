@@ -3,9 +3,6 @@
 use crate::field::{Content, Field, Nulls, Seen, Timestamp};
 use mks_guest_sdk::data_type::Context;
 
-/// The most removals that a document remembers after an operation.
-pub const REMOVALS_MAX: usize = 1_000;
-
 /// A JSON document, with what replicas need to merge it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Document {
@@ -26,7 +23,6 @@ impl Document {
         }
         self.root.patch(timestamp, json, nulls)?;
         self.root.drop_losers(None);
-        self.limit_removals();
         Ok(())
     }
 
@@ -42,14 +38,28 @@ impl Document {
         Ok(Timestamp { time: context.now.max(latest + 1), actor: context.actor(), counter: *seen })
     }
 
-    fn limit_removals(&mut self) {
-        let mut removals = Vec::new();
-        self.root.for_each_write(&mut |timestamp, content| {
-            removals.extend((*content == Content::Removal).then_some(timestamp))
-        });
-        if let Some(last) = removals.len().checked_sub(REMOVALS_MAX + 1) {
-            self.root.forget_removals(*removals.select_nth_unstable(last).1);
-        }
+    /// Returns only the removals, under an actor that has written nothing else. With their own actors, the version
+    /// vector would also cover the expired values, and remove them from a renewed document.
+    pub(crate) fn expire(mut self) -> Self {
+        // Equal removals get equal actors, and others don't. No node has the id 0, so each removal now sorts below the
+        // writes of its own operation, as that of a `replace` must.
+        let actor = (0, self.root.hash_removals(0));
+        self.root.keep_removals(actor);
+        let seen = Seen((!self.root.is_empty()).then_some((actor, 1)).into_iter().collect());
+        Self { seen, root: self.root }
+    }
+
+    /// Returns the same JSON as one patch. Unlike a `replace`, it hides no concurrent write of another field.
+    pub(crate) fn restate(&self, context: &Context) -> Result<Self, String> {
+        let mut restated = Self::default();
+        let timestamp = restated.next_timestamp(context)?;
+        restated.root.patch(timestamp, &self.to_json(), Nulls::Keep)?;
+        Ok(restated)
+    }
+
+    pub(crate) fn forget(&mut self, stable: u64) {
+        self.root.drop_losers(None);
+        self.root.forget_removals(stable);
     }
 
     pub(crate) fn merge(&mut self, other: Self) {

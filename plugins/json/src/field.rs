@@ -126,10 +126,33 @@ impl Field {
         self.edit_members(|member| member.drop_losers(hides));
     }
 
-    /// Drops the removals up to the timestamp `last`. The writes that they hide must be gone.
-    pub(crate) fn forget_removals(&mut self, last: Timestamp) {
-        self.writes.retain(|(timestamp, content)| *content != Content::Removal || *timestamp > last);
-        self.edit_members(|member| member.forget_removals(last));
+    /// Drops the removals up to the time `stable`. The writes that they hide must be gone.
+    pub(crate) fn forget_removals(&mut self, stable: u64) {
+        self.writes.retain(|(timestamp, content)| *content != Content::Removal || timestamp.time > stable);
+        self.edit_members(|member| member.forget_removals(stable));
+    }
+
+    fn removed_at(&self) -> Option<u64> {
+        self.writes.iter().rfind(|(_, content)| *content == Content::Removal).map(|(timestamp, _)| timestamp.time)
+    }
+
+    /// Continues `hash` with the place and the time of each field's latest removal, by FNV-1a.
+    pub(crate) fn hash_removals(&self, hash: u64) -> u64 {
+        let feed = |hash, bytes: &[u8]| {
+            bytes.iter().fold(hash, |hash: u64, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+        };
+        let hash = feed(hash, &self.removed_at().unwrap_or_default().to_le_bytes());
+        let hash =
+            self.members.iter().fold(hash, |hash, (name, member)| member.hash_removals(feed(hash, name.as_bytes())));
+        // No name has this byte.
+        feed(hash, &[0xFF])
+    }
+
+    /// Keeps only the latest removal of each field, as the first write of `actor`.
+    pub(crate) fn keep_removals(&mut self, actor: Actor) {
+        let removal = self.removed_at().map(|time| (Timestamp { time, actor, counter: 1 }, Content::Removal));
+        self.writes = Vec::from_iter(removal);
+        self.edit_members(|member| member.keep_removals(actor));
     }
 
     /// Drops the writes from before the time `cutoff`. A later write has also written all objects above it.

@@ -10,9 +10,9 @@ mod encoding;
 
 use field::Nulls;
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Change, Context, DataType, Documents, Trimming};
+use mks_guest_sdk::data_type::{Change, Context, DataType, Documents, Removals, Trimming};
 
-pub use document::{Document, REMOVALS_MAX};
+pub use document::Document;
 pub use text::DEPTH_MAX;
 
 const REMEDY: &str = r#"Send a merge patch such as {"state":"open"}, or `replace DOCUMENT`"#;
@@ -62,6 +62,20 @@ impl Trimming for Json {
     }
 }
 
+impl Removals for Json {
+    fn expire(state: Document, _: u64) -> Document {
+        state.expire()
+    }
+
+    fn restate(state: Document, context: &Context) -> Result<Document, String> {
+        state.restate(context)
+    }
+
+    fn forget(state: &mut Document, stable: u64) {
+        state.forget(stable);
+    }
+}
+
 impl Documents for Json {
     fn replacement(value: &[u8]) -> Result<Vec<u8>, String> {
         let json =
@@ -87,4 +101,5 @@ fn sample_value(random: &mut Random, depth: u64) -> String {
 
 mks_guest_sdk::export_data_type!(Json);
 mks_guest_sdk::export_trimming!(Json);
+mks_guest_sdk::export_removals!(Json);
 mks_guest_sdk::export_documents!(Json);

@@ -1,9 +1,9 @@
 //! What operations do to a document, alone and beside concurrent ones.
 
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Context, DataType, Documents, State, Trimming, decode, encode};
-use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_data_type};
-use mks_plugin_json::{DEPTH_MAX, Document, Json, REMOVALS_MAX};
+use mks_guest_sdk::data_type::{Context, DataType, Documents, Removals, State, Trimming, decode, encode};
+use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_and_removals};
+use mks_plugin_json::{DEPTH_MAX, Document, Json};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ fn a_put_replaces_the_document_and_keeps_its_nulls() {
 #[test]
 fn it_satisfies_the_laws() {
     assert_data_type::<Json>();
-    assert_trimming_data_type::<Json>();
+    assert_trimming_and_removals::<Json>();
 }
 
 #[test]
@@ -149,23 +149,35 @@ fn a_patch_overrides_what_it_has_seen_although_its_clock_is_behind() {
 }
 
 #[test]
-fn removals_are_bounded_and_a_forgotten_one_brings_back_only_what_its_writer_had_not_seen() {
+fn a_removal_stays_until_it_is_stable() {
     let mut document = Document::default();
     apply(&mut document, 1, 1, r#"{"seen":1,"object":{"a":1}}"#);
     let mut stale = document.clone();
     apply(&mut stale, 2, 2, r#"{"unseen":1}"#);
     apply(&mut document, 1, 3, r#"{"seen":null,"unseen":null,"object":null}"#);
-    let mut sizes = Vec::new();
-    for round in 1_000..1_030 {
-        let mut merged = stale.clone();
-        merged.join(document.clone());
-        let is_forgotten = 3 + 100 * (round - 1_000) > REMOVALS_MAX as u64;
-        assert_eq!(shown(&merged), if is_forgotten { r#"{"unseen":1}"# } else { "{}" }, "{round}");
-        let members: Vec<String> = (0..100).map(|n| format!("\"{round}-{n}\":null")).collect();
-        apply(&mut document, 1, round, &format!("{{{}}}", members.join(",")));
-        sizes.push(encode(&document).len());
-    }
-    assert_eq!(sizes[10], sizes[29]);
+    let members: Vec<String> = (0..2_000).map(|n| format!("\"{n}\":null")).collect();
+    apply(&mut document, 1, 4, &format!("{{{}}}", members.join(",")));
+    Json::forget(&mut document, 2);
+    document.join(stale.clone());
+    assert_eq!(shown(&document), "{}");
+    Json::forget(&mut document, 4);
+    assert!(encode(&document).len() < 20);
+    document.join(stale);
+    assert_eq!(shown(&document), "{}");
+}
+
+#[test]
+fn an_expired_document_keeps_its_removals_and_takes_nothing_else_from_a_renewal() {
+    let mut document = Document::default();
+    apply(&mut document, 1, 1, r#"replace {"a":1,"b":{"c":1,"d":1},"e":1}"#);
+    let mut renewed = document.clone();
+    apply(&mut renewed, 2, 2, r#"{"f":1}"#);
+    apply(&mut document, 1, 3, r#"{"b":{"c":null}}"#);
+    let mut next = Json::expire(Json::expire(document, 4), 5);
+    apply(&mut next, 3, 6, r#"{"e":null}"#);
+    assert_eq!(shown(&next), "{}");
+    next.join(renewed);
+    assert_eq!(shown(&next), r#"{"a":1,"b":{"d":1},"f":1}"#);
 }
 
 #[test]

@@ -4,12 +4,12 @@
 //! The operations are `set KEY VALUE` and `remove KEY`. A key has no spaces, and the value is the rest of the
 //! operation. The empty query returns a JSON object, and `get KEY` returns a JSON string or `null`.
 //!
-//! A removed key leaves a small tombstone for the lifetime of the map, so that an older write cannot restore it. A
-//! summary consists of the keys and their timestamps, without the values.
+//! A removed key leaves a small tombstone, so that an older write cannot restore it. The tombstone goes when no such
+//! write can arrive. A summary consists of the keys and their timestamps, without the values.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
-use mks_guest_sdk::data_type::{Change, Context, DataType, State, Summary, Trimming, command};
+use mks_guest_sdk::data_type::{Change, Context, DataType, Removals, State, Summary, Trimming, command};
 use std::collections::BTreeMap;
 
 /// The unique timestamp of a write: clock, node, incarnation and counter. It is later than every timestamp that the
@@ -19,6 +19,10 @@ type Timestamp = [u64; 4];
 /// The latest write to each key. A value of `None` is a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Map(BTreeMap<String, (Timestamp, Option<String>)>);
+
+const fn timestamp(context: &Context) -> Timestamp {
+    [context.now, context.node, context.incarnation, context.counter]
+}
 
 fn write_timestamp(out: &mut Writer, timestamp: &Timestamp) {
     for part in timestamp {
@@ -102,7 +106,7 @@ impl DataType for LwwMap {
     // The law check in the tests covers the encoding.
     const READS_BACK: bool = false;
 
-    fn update(context: &Context, state: &Map, op: &[u8]) -> Result<Change<Map>, String> {
+    fn update(context: &Context, _: &Map, op: &[u8]) -> Result<Change<Map>, String> {
         let (word, rest) = command(op)?;
         let (key, value) = rest.split_once(' ').map_or((rest, None), |(key, value)| (key, Some(value)));
         let value = match (word, value) {
@@ -114,12 +118,7 @@ impl DataType for LwwMap {
         if key.is_empty() {
             return Err("a key has at least one character".into());
         }
-        let mut delta = Map::default();
-        if value.is_some() || state.0.contains_key(key) {
-            let timestamp = [context.now, context.node, context.incarnation, context.counter];
-            delta.0.insert(key.into(), (timestamp, value));
-        }
-        Ok(Change::silent(delta))
+        Ok(Change::silent(Map(BTreeMap::from([(key.into(), (timestamp(context), value))]))))
     }
 
     fn query(state: &Map, question: &[u8]) -> Result<Vec<u8>, String> {
@@ -158,13 +157,31 @@ impl Trimming for LwwMap {
     }
 }
 
+impl Removals for LwwMap {
+    fn expire(mut state: Map, _: u64) -> Map {
+        state.0.retain(|_, (_, value)| value.is_none());
+        state
+    }
+
+    fn restate(mut state: Map, context: &Context) -> Result<Map, String> {
+        state.0.retain(|_, (_, value)| value.is_some());
+        state.0.values_mut().for_each(|(written, _)| *written = timestamp(context));
+        Ok(state)
+    }
+
+    fn forget(state: &mut Map, stable: u64) {
+        state.0.retain(|_, ([time, ..], value)| value.is_some() || *time > stable);
+    }
+}
+
 mks_guest_sdk::export_delta_data_type!(LwwMap);
+mks_guest_sdk::export_removals!(LwwMap);
 mks_guest_sdk::export_trimming!(LwwMap);
 
 #[cfg(test)]
 mod tests {
     use super::LwwMap;
-    use mks_guest_sdk::testing::{Replica, assert_delta_data_type, assert_trimming_data_type};
+    use mks_guest_sdk::testing::{Replica, assert_delta_data_type, assert_trimming_and_removals};
 
     #[test]
     fn the_later_write_wins_for_each_key_independently() {
@@ -192,6 +209,15 @@ mod tests {
     }
 
     #[test]
+    fn a_removal_wins_against_an_earlier_write_that_it_has_not_seen() {
+        let (mut a, mut b) = (Replica::<LwwMap>::new(1), Replica::<LwwMap>::new(2));
+        a.apply("set k old").expect("set");
+        b.apply("remove k").expect("removed");
+        b.merge(&a);
+        assert_eq!(b.query(""), Ok("{}".into()));
+    }
+
+    #[test]
     fn operations_without_a_key_or_a_value_are_refused() {
         let mut a = Replica::<LwwMap>::new(1);
         for op in ["", "set", "set k", "remove", "remove a b", "set  v", "get k"] {
@@ -204,6 +230,6 @@ mod tests {
     #[test]
     fn it_satisfies_the_laws() {
         assert_delta_data_type::<LwwMap>();
-        assert_trimming_data_type::<LwwMap>();
+        assert_trimming_and_removals::<LwwMap>();
     }
 }

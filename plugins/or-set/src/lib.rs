@@ -4,17 +4,20 @@
 //! returns `true` or `false`, and `count` returns the number of elements.
 //!
 //! Each add has a unique dot. A state stores the dots of its current elements, and a compressed set of all dots that it
-//! has seen. A dot that was seen but belongs to no element was removed, so removed elements need no tombstones.
+//! has seen. A dot that was seen but belongs to no element was removed, so removed elements need no tombstones. The
+//! elements of an import share one dot.
 //!
 //! See Bieniusa et al., "An optimized conflict-free replicated set", 2012.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
-use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, Trimming, command};
+use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, Removals, State, Trimming, command};
 use std::collections::{BTreeMap, BTreeSet};
 
 mod observed;
+mod expired;
 
+use expired::Expired;
 use observed::Observed;
 
 /// The unique id of an add: its actor and the counter of the update.
@@ -25,11 +28,37 @@ type Dot = (Actor, u64);
 pub struct Set {
     elements: BTreeMap<String, BTreeSet<Dot>>,
     observed: Observed,
+    expired: Expired,
+}
+
+impl Set {
+    /// The delta that removes the adds of `element`.
+    fn without(&self, element: &str) -> Self {
+        let mut delta = Self::default();
+        let Some(removed) = self.elements.get(element) else { return delta };
+        removed.iter().for_each(|dot| delta.observed.add(*dot));
+        // A join would also drop the other elements of an import, unless the delta has them.
+        for (other, dots) in
+            self.elements.iter().filter(|(other, dots)| *other != element && !dots.is_disjoint(removed))
+        {
+            delta.elements.insert(other.clone(), dots & removed);
+        }
+        delta
+    }
+
+    fn drop_removed_while_expired(&mut self) {
+        if !self.expired.is_empty() {
+            self.elements.retain(|element, dots| {
+                dots.retain(|dot| !self.expired.has_removed(element, dot));
+                !dots.is_empty()
+            });
+        }
+    }
 }
 
 impl State for Set {
     fn join(&mut self, other: Self) {
-        let Self { elements: theirs, observed } = other;
+        let Self { elements: theirs, observed, expired } = other;
         let nothing = BTreeSet::new();
         self.elements.retain(|element, dots| {
             let held = theirs.get(element).unwrap_or(&nothing);
@@ -43,6 +72,8 @@ impl State for Set {
             }
         }
         self.observed.join(observed);
+        self.expired.join(expired);
+        self.drop_removed_while_expired();
     }
 
     fn write(&self, out: &mut Writer) {
@@ -53,28 +84,37 @@ impl State for Set {
                 out.number(*node).number(*incarnation).number(*counter);
             }
         }
+        if !self.expired.is_empty() {
+            // An empty element without dots ends the elements.
+            self.expired.write(out.bytes(b"").number(0));
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let observed = Observed::read(reader)?;
         let mut elements = BTreeMap::new();
-        let mut seen = BTreeSet::new();
+        let mut expired = Expired::default();
         while !reader.is_at_end() {
             let element = reader.text()?.to_owned();
             let mut dots = BTreeSet::new();
             for _ in 0..reader.number()? {
                 let dot = ((reader.number()?, reader.number()?), reader.number()?);
-                if !observed.contains(&dot) || !seen.insert(dot) {
-                    return Err(Malformed("a dot that was not seen, or that belongs to two elements"));
+                if !observed.contains(&dot) {
+                    return Err(Malformed("a dot that was not seen"));
                 }
                 dots.insert(dot);
             }
-            if dots.is_empty() {
+            if !dots.is_empty() {
+                elements.insert(element, dots);
+            } else if element.is_empty() {
+                expired = Expired::read(reader)?;
+            } else {
                 return Err(Malformed("an element without a dot"));
             }
-            elements.insert(element, dots);
         }
-        Ok(Self { elements, observed })
+        let mut set = Self { elements, observed, expired };
+        set.drop_removed_while_expired();
+        Ok(set)
     }
 }
 
@@ -92,17 +132,19 @@ impl DataType for OrSet {
     fn update(context: &Context, state: &Set, op: &[u8]) -> Result<Change<Set>, String> {
         let (word, element) = command(op)?;
         let mut delta = Set::default();
-        let remove = |delta: &mut Set, dots: &BTreeSet<Dot>| dots.iter().for_each(|dot| delta.observed.add(*dot));
         match (word, element) {
             ("add" | "remove", "") => return Err(format!("write `{word} X`: an element has at least one character")),
             ("add", element) => {
                 // The new dot supersedes the element's older dots, so remove them.
-                state.elements.get(element).into_iter().for_each(|dots| remove(&mut delta, dots));
+                delta = state.without(element);
                 delta.observed.add_after(context.actor(), state.observed.last(context.actor()), context.counter);
                 delta.elements.insert(element.into(), BTreeSet::from([(context.actor(), context.counter)]));
             }
-            ("remove", element) => state.elements.get(element).into_iter().for_each(|dots| remove(&mut delta, dots)),
-            ("clear", "") => state.elements.values().for_each(|dots| remove(&mut delta, dots)),
+            ("remove", element) => delta = Set { expired: state.expired.without(element), ..state.without(element) },
+            ("clear", "") => {
+                state.elements.values().flatten().for_each(|dot| delta.observed.add(*dot));
+                delta.expired = state.expired.cleared();
+            }
             (other, _) => return Err(format!("an or-set knows `add X`, `remove X` and `clear`, not `{other}`")),
         }
         Ok(Change::silent(delta))
@@ -149,13 +191,85 @@ impl Trimming for OrSet {
     }
 }
 
+impl Removals for OrSet {
+    fn expire(Set { elements, observed, mut expired }: Set, now: u64) -> Set {
+        expired.add(now, observed, elements.keys());
+        Set { expired, ..Set::default() }
+    }
+
+    fn restate(Set { mut elements, .. }: Set, context: &Context) -> Result<Set, String> {
+        let dot = (context.actor(), context.counter);
+        elements.values_mut().for_each(|dots| *dots = BTreeSet::from([dot]));
+        let mut set = Set { elements, ..Set::default() };
+        set.observed.add(dot);
+        Ok(set)
+    }
+
+    fn forget(state: &mut Set, stable: u64) {
+        state.expired.forget(stable);
+    }
+}
+
 mks_guest_sdk::export_data_type!(OrSet);
+mks_guest_sdk::export_removals!(OrSet);
 mks_guest_sdk::export_trimming!(OrSet);
 
 #[cfg(test)]
 mod tests {
-    use super::OrSet;
-    use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_data_type};
+    use super::*;
+    use mks_guest_sdk::data_type::{decode, encode};
+    use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_and_removals};
+
+    const fn at(node: u64, now: u64) -> Context {
+        Context { node, incarnation: 1, counter: now, now }
+    }
+
+    fn after(mut set: Set, node: u64, now: u64, op: &str) -> Set {
+        set.join(OrSet::update(&at(node, now), &set, op.as_bytes()).expect("applied").delta);
+        set
+    }
+
+    fn members(states: &[&Set]) -> Vec<String> {
+        let mut joined = Set::default();
+        states.iter().for_each(|state| joined.join(Set::clone(state)));
+        joined.elements.into_keys().collect()
+    }
+
+    fn two() -> Set {
+        after(after(Set::default(), 1, 1, "add a"), 1, 2, "add b")
+    }
+
+    #[test]
+    fn removals_before_and_after_an_expiry_hold_against_a_renewal() {
+        let renewed = after(two(), 2, 3, "add c");
+        let mut next = OrSet::expire(after(two(), 1, 4, "remove a"), 5);
+        assert_eq!(members(&[&next, &renewed]), ["b", "c"]);
+        next = after(OrSet::expire(next, 6), 3, 7, "remove b");
+        assert_eq!(members(&[&next, &renewed]), ["c"]);
+        OrSet::forget(&mut next, 5);
+        assert_eq!(next, Set::default());
+    }
+
+    #[test]
+    fn the_elements_of_an_import_are_removed_one_by_one() {
+        let imported = OrSet::restate(after(two(), 1, 3, "add c"), &at(2, 9)).expect("restated");
+        let (one, other) = (after(imported.clone(), 3, 10, "remove a"), after(imported.clone(), 4, 10, "add b"));
+        assert_eq!(members(&[&one]), ["b", "c"]);
+        assert_eq!(members(&[&one, &other, &imported]), ["b", "c"]);
+    }
+
+    #[test]
+    fn the_stored_forms_stay_readable() {
+        const PLAIN: &[u8] = b"\x01\x01\x01\x01\x00\x02\x01a\x01\x01\x01\x01\x01b\x01\x01\x01\x02";
+        const IMPORTED: &[u8] = b"\x01\x02\x01\x01\x09\x00\x01a\x01\x02\x01\x09\x01b\x01\x02\x01\x09";
+        const EXPIRED: &[u8] = b"\0\0\0\x05\x01\x01\x01\x01\x00\x02\x01\x8c\xd9\x87\xb0\xc8\x89\xf7\xb1\xaf\x01";
+        let imported = OrSet::restate(two(), &at(2, 9)).expect("restated");
+        let expired = after(OrSet::expire(two(), 5), 2, 6, "remove b");
+        for (bytes, set) in [(PLAIN, two()), (IMPORTED, imported), (EXPIRED, expired)] {
+            assert_eq!(encode(&set), bytes);
+            assert_eq!(decode(bytes), Ok(set));
+        }
+    }
 
     #[test]
     fn an_add_wins_over_a_concurrent_remove() {
@@ -205,6 +319,6 @@ mod tests {
     #[test]
     fn it_satisfies_the_laws() {
         assert_data_type::<OrSet>();
-        assert_trimming_data_type::<OrSet>();
+        assert_trimming_and_removals::<OrSet>();
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 type Runs = BTreeMap<u64, u64>;
 
 /// The set of all dots that a replica has seen, including the dots of removed elements.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Observed(BTreeMap<Actor, Runs>);
 
 impl Observed {

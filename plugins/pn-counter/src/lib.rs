@@ -7,42 +7,9 @@
 //! 7.
 
 use mks_guest_sdk::Random;
-use mks_guest_sdk::codec::{Malformed, Reader, Writer};
-use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
-use std::collections::BTreeMap;
+use mks_guest_sdk::data_type::{Change, Context, DataType, Removals, command};
 
-/// The totals that each actor has added and subtracted. Actors with two zero totals are omitted, so that the encoding
-/// is canonical.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Totals(BTreeMap<Actor, (u64, u64)>);
-
-impl State for Totals {
-    fn join(&mut self, other: Self) {
-        for (actor, (added, taken)) in other.0 {
-            let held = self.0.entry(actor).or_default();
-            *held = (added.max(held.0), taken.max(held.1));
-        }
-    }
-
-    fn write(&self, out: &mut Writer) {
-        for ((node, incarnation), (added, taken)) in &self.0 {
-            out.number(*node).number(*incarnation).number(*added).number(*taken);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let mut totals = BTreeMap::new();
-        while !reader.is_at_end() {
-            let actor = (reader.number()?, reader.number()?);
-            let total = (reader.number()?, reader.number()?);
-            if total == (0, 0) {
-                return Err(Malformed("totals of nothing"));
-            }
-            totals.insert(actor, total);
-        }
-        Ok(Self(totals))
-    }
-}
+type Totals = mks_counter_totals::Totals<2>;
 
 /// The `pn-counter` data type: a counter that can increase and decrease.
 #[derive(Debug)]
@@ -59,26 +26,18 @@ impl DataType for PnCounter {
         let (word, amount) = command(op)?;
         let number = |_| format!("`{amount}` is no number from 0 to 2^64 - 1");
         let amount: u64 = if amount.is_empty() { 1 } else { amount.parse().map_err(number)? };
-        let (added, taken) = state.0.get(&context.actor()).copied().unwrap_or_default();
-        let total = match word {
-            "add" => added.checked_add(amount).map(|added| (added, taken)),
-            "sub" => taken.checked_add(amount).map(|taken| (added, taken)),
+        let index = match word {
+            "add" => 0,
+            "sub" => 1,
             other => return Err(format!("a pn-counter knows `add`, `add N`, `sub` and `sub N`, not `{other}`")),
         };
-        let total = total.ok_or("one node's part of this counter would go beyond 2^64 - 1")?;
-        let mut delta = Totals::default();
-        if amount > 0 {
-            delta.0.insert(context.actor(), total);
-        }
-        Ok(Change::silent(delta))
+        let delta = state.raised(context.actor(), index, amount);
+        Ok(Change::silent(delta.ok_or("one node's part of this counter would go beyond 2^64 - 1")?))
     }
 
     fn query(state: &Totals, question: &[u8]) -> Result<Vec<u8>, String> {
         match command(question)? {
-            ("", "") => {
-                let sum: i128 = state.0.values().map(|(added, taken)| i128::from(*added) - i128::from(*taken)).sum();
-                Ok(sum.to_string().into_bytes())
-            }
+            ("", "") => Ok(state.value().to_string().into_bytes()),
             (other, _) => Err(format!("a pn-counter answers the empty question, not `{other}`")),
         }
     }
@@ -90,12 +49,31 @@ impl DataType for PnCounter {
     }
 }
 
+impl Removals for PnCounter {
+    fn clear(state: Totals, now: u64) -> Totals {
+        state.clear(now)
+    }
+
+    fn expire(state: Totals, now: u64) -> Totals {
+        state.expire(now)
+    }
+
+    fn restate(state: Totals, context: &Context) -> Result<Totals, String> {
+        Ok(state.restate(context.now))
+    }
+
+    fn forget(state: &mut Totals, stable: u64) {
+        state.forget(stable);
+    }
+}
+
 mks_guest_sdk::export_data_type!(PnCounter);
+mks_guest_sdk::export_removals!(PnCounter);
 
 #[cfg(test)]
 mod tests {
     use super::PnCounter;
-    use mks_guest_sdk::testing::{Replica, assert_data_type};
+    use mks_guest_sdk::testing::{Replica, assert_removals};
 
     #[test]
     fn increments_and_decrements_of_two_replicas_are_merged() {
@@ -124,6 +102,6 @@ mod tests {
 
     #[test]
     fn it_satisfies_the_laws() {
-        assert_data_type::<PnCounter>();
+        assert_removals::<PnCounter>();
     }
 }

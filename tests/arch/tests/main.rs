@@ -52,8 +52,16 @@ const EDGES: [(&str, &str); 25] = [
     ("guest-sdk/laws", ""),
 ];
 /// What plugins may use beside the SDK: code that computes, without any I/O.
-const PLUGIN_CRATES: [&str; 7] =
-    ["blake3", "chacha20poly1305", "lz4_flex", "mks-json-text", "regress", "serde_json", "xxhash-rust"];
+const PLUGIN_CRATES: [&str; 8] = [
+    "blake3",
+    "chacha20poly1305",
+    "lz4_flex",
+    "mks-counter-totals",
+    "mks-json-text",
+    "regress",
+    "serde_json",
+    "xxhash-rust",
+];
 /// Crates that are heavy or hard to replace, and the only crates of this workspace that may depend on them.
 const DOORS: [(&str, &[&str]); 13] = [
     ("wasmtime", &["host/wasm/sandbox"]),
