@@ -347,9 +347,10 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
             let summaries = data_type.has_summaries().then_some("has summaries of its states");
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
             let trims = data_type.trims().then_some("keeps what is written after a delete");
+            let removals = data_type.keeps_removals().then_some("keeps removals in its states");
             let documents = data_type.has_documents().then_some("takes puts and gets");
             let order = data_type.declares_order().then_some(NEEDS_ORDER);
-            [summaries, meaning, trims, documents, order].into_iter().flatten().map(str::to_owned).collect()
+            [summaries, meaning, trims, removals, documents, order].into_iter().flatten().map(str::to_owned).collect()
         }
         Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {

@@ -96,6 +96,14 @@ impl State {
         Watermark { epoch, clock: self.gc.clocks.get(&epoch).copied().unwrap_or_default() }
     }
 
+    /// The time up to which the data types of a partition may forget removals. It is that of the latest epoch whose
+    /// causal tombstones may be purged: the states that were written without knowledge of it have reached all owners.
+    #[must_use]
+    pub fn stable(&self, partition: PartitionId) -> Hlc {
+        let horizon = self.horizon(self.watermark(partition).epoch);
+        horizon.and_then(|horizon| self.gc.clocks.get(&horizon.causal)).copied().unwrap_or_default()
+    }
+
     /// A member's latest report to tombstone GC: the epoch up to which it has no write or hint pending.
     #[must_use]
     pub fn drained(&self, node: NodeId) -> Watermark {

@@ -41,6 +41,10 @@ pub const WATCH_RESET_LEVEL: u32 = 9;
 /// From this feature level on, a client may put the state of a data type on the condition that its key is absent.
 pub const FILL_LEVEL: u32 = 9;
 
+/// From this feature level on, deletes, expiry and imports of data types spare later operations, and states may keep
+/// removals.
+pub const REMOVALS_LEVEL: u32 = 9;
+
 /// From this feature level on, keyspaces of data types may have documents and validators.
 pub const DOCUMENTS_LEVEL: u32 = 8;
 

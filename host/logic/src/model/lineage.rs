@@ -5,10 +5,11 @@
 //! sets a *cutoff*. A state that was born before the cutoff is dead, whenever it arrives. Every later version of the
 //! key inherits the cutoff.
 //!
-//! A state that was born before the cutoff and changed after it *straddles* the cutoff. If its data type can tell old
-//! content from new, the cutoff *trims*: the state lives on without its older content. Otherwise it is discarded.
+//! A state that was born before the cutoff and changed after it *straddles* the cutoff. If the cutoff *trims*, the
+//! state lives on, without the content that its data type can tell to be older. Otherwise it is discarded.
 //!
-//! Sibling states expire together, because together they are one value.
+//! Sibling states expire together, because together they are one value. The delete of a counter relies on that: it sets
+//! no cutoff, and leaves an expired state that subtracts what it has seen.
 
 use crate::model::id::Incarnation;
 use crate::model::time::Hlc;
@@ -63,6 +64,10 @@ impl Cutoffs {
     pub fn is_alive(self, version: &Version) -> bool {
         self.birth(version).is_some_and(|born| born >= self.expired)
     }
+
+    fn inherited_by(self, state: &Version) -> Version {
+        Version { lineage: Lineage { cutoff: self.deleted, trims: self.trims, ..state.lineage }, ..state.clone() }
+    }
 }
 
 /// Returns the versions that make up the key's value at `wall_ms`, without deleted or expired values.
@@ -76,9 +81,16 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
 /// Like [`alive`], but each state inherits the key's cutoff. So the result still tells which states need trimming.
 #[must_use]
 pub fn living_states(versions: &[Version], wall_ms: u64) -> Vec<Version> {
-    let cutoffs @ Cutoffs { deleted: cutoff, trims, .. } = Cutoffs::of(versions, wall_ms);
-    let inherit = |state: &Version| Version { lineage: Lineage { cutoff, trims, ..state.lineage }, ..state.clone() };
-    versions.iter().filter(|version| cutoffs.is_alive(version)).map(inherit).collect()
+    let cutoffs = Cutoffs::of(versions, wall_ms);
+    versions.iter().filter(|version| cutoffs.is_alive(version)).map(|state| cutoffs.inherited_by(state)).collect()
+}
+
+/// Like [`living_states`], but returns the states that have expired, and that no delete has removed.
+#[must_use]
+pub fn expired_states(versions: &[Version], wall_ms: u64) -> Vec<Version> {
+    let cutoffs = Cutoffs::of(versions, wall_ms);
+    let has_expired = |version: &&Version| cutoffs.birth(version).is_some_and(|born| born < cutoffs.expired);
+    versions.iter().filter(has_expired).map(|state| cutoffs.inherited_by(state)).collect()
 }
 
 /// The states that a cutoff discards, although they were changed after it.
@@ -180,6 +192,15 @@ mod tests {
     #[test]
     fn a_new_value_does_not_keep_an_expired_value_alive() {
         assert_eq!(born(&[state(5, 100), state(150, 0)], 160), [150]);
+    }
+
+    #[test]
+    fn the_remains_of_a_delete_live_only_beside_an_older_value() {
+        let remains = || state(7, Version::REMAINS_EXPIRE_MS);
+        assert_eq!(born(&[remains()], 10), []);
+        assert_eq!(born(&[state(5, 0), remains()], 10), [5, 7]);
+        let reborn = [remains(), state(9, 0)];
+        assert_eq!((born(&reborn, 10), expired_states(&reborn, 10)), (vec![9], vec![remains()]));
     }
 
     proptest! {

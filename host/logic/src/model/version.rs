@@ -39,9 +39,11 @@ pub struct Lineage {
     pub born: Hlc,
     /// All CRDT states of the key that were created before this timestamp count as deleted.
     pub cutoff: Hlc,
-    /// A state that was created before the cutoff and changed after it only loses its older content.
+    /// A state that was created before the cutoff and changed after it lives on, without the content that its type
+    /// can tell to be older.
     pub trims: bool,
-    /// When a write last found that values had expired. Unlike the cutoff, it removes no value that was renewed.
+    /// When a write last found that values had expired, or cleared them. Unlike the cutoff, it removes no value that
+    /// was renewed.
     pub expired_by: Hlc,
     /// When the content was last changed, if the version only repeats it, as after a touch. Zero otherwise.
     pub changed: Hlc,
@@ -90,6 +92,10 @@ impl Version {
     /// one. So such a key never has siblings, and needs no resolver.
     pub const REGISTER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: 1 };
 
+    /// The expiry time of *remains*: the state of a data type that has only the removals of a deleted or expired value.
+    /// Alone, it reads as absent and is purged. A sibling that lives is joined with it.
+    pub const REMAINS_EXPIRE_MS: u64 = 1;
+
     const BACKDATED_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(1), counter: 0 };
 
     /// The dot of a marker of [erasing deletes](super::erasure), without its counter.
@@ -113,6 +119,12 @@ impl Version {
         let (incarnation, counter) = ((id >> 64) as u64, id as u64);
         let is_dot = incarnation / Self::RESTORED_BIT == 1 && (1..=u64::from(u32::MAX)).contains(&counter);
         is_dot.then_some(Dot { node: NodeId(0), incarnation: Incarnation(incarnation), counter })
+    }
+
+    /// Whether the version has only [the removals of a value](Self::REMAINS_EXPIRE_MS).
+    #[must_use]
+    pub fn is_remains(&self) -> bool {
+        self.expires_ms == Self::REMAINS_EXPIRE_MS && self.lineage.expired_by > Hlc::ZERO
     }
 
     /// When the state of a data type was last changed.

@@ -39,17 +39,30 @@ pub trait DataTypes: Send + Sync {
     /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
-    /// Whether the data type can tell old content from new, so that [`Self::drop_before`] works.
+    /// Whether the data type can tell old content from new.
     fn trims(&self, _data_type: ResolverHash) -> bool {
         false
     }
 
-    /// Removes the content of a state that was written before `cutoff`.
+    /// Removes the content of a state that was written before `cutoff`. A type that does not trim keeps all of it.
     ///
     /// # Errors
-    /// [`TypeError`] if the plugin fails, or can't tell old content from new.
-    fn drop_before(&self, _data_type: ResolverHash, _state: &Bytes, _cutoff: Hlc) -> Result<Bytes, TypeError> {
-        Err(TypeError::lacks_trimming())
+    /// [`TypeError`] if the plugin fails.
+    fn drop_before(&self, _data_type: ResolverHash, state: &Bytes, _cutoff: Hlc) -> Result<Bytes, TypeError> {
+        Ok(state.clone())
+    }
+
+    /// Whether the data type keeps deletes, expiry and imports in its states, so that [`Self::edit`] works.
+    fn keeps_removals(&self, _data_type: ResolverHash) -> bool {
+        false
+    }
+
+    /// Calls a function of the interface `removals`.
+    ///
+    /// # Errors
+    /// [`TypeError::Refused`] if the plugin can't read the state. Another [`TypeError`] if it fails.
+    fn edit(&self, _data_type: ResolverHash, _state: &Bytes, _edit: Edit) -> Result<Bytes, TypeError> {
+        Err(TypeError::Failed("it keeps no removals".into()))
     }
 
     /// Returns the operation that replaces the whole value by `value`.
@@ -65,7 +78,20 @@ pub trait DataTypes: Send + Sync {
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _input_bytes: usize, _reason: &str) {}
 }
 
-/// The living states of one key.
+/// A function of `proto/plugin/removals.wit`, with its arguments beside the state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Edit {
+    /// Returns what a delete at this time leaves. It removes the state's content from every state that it meets.
+    Clear(Hlc),
+    /// Returns the removals of a state that a write at this time has found expired.
+    Expire(Hlc),
+    /// Returns the same value, as one update with this dot and time.
+    Restate(Dot, Hlc),
+    /// Returns the state without its memory of the removals up to this time.
+    Forget(Hlc),
+}
+
+/// The living states of one key, or its expired ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct States {
     pub intact: Vec<Bytes>,
@@ -74,7 +100,7 @@ pub struct States {
 }
 
 impl States {
-    /// Takes the result of [`crate::model::lineage::living_states`].
+    /// Takes the result of [`crate::model::lineage::living_states`] or [`crate::model::lineage::expired_states`].
     #[must_use]
     pub fn of(living: &[Version]) -> Self {
         let mut states = Self::default();
@@ -169,14 +195,6 @@ impl TypeError {
     #[must_use]
     pub fn lacks_documents() -> Self {
         Self::Refused("this version of the data type takes no puts. Send an operation".into())
-    }
-
-    /// The error for a straddling state, after a keyspace has gone back to a version that does not export `trimming`.
-    #[must_use]
-    pub fn lacks_trimming() -> Self {
-        let text = "a delete has removed a part of this value, and this version of the data type can't tell which \
-                    part. Alter the keyspace to a version that exports `trimming`, or delete the key";
-        Self::Refused(text.into())
     }
 }
 

@@ -10,7 +10,7 @@ mod engine;
 
 pub use adapter::{Adapt, AdaptError, Rows, UNREADABLE, Unpacked};
 pub(crate) use data_type::validate_state;
-pub use data_type::{DataTypes, NewState, States, TypeError};
+pub use data_type::{DataTypes, Edit, NewState, States, TypeError};
 pub use engine::{
     EngineStats, FileError, Files, KeyRange, Location, Locations, MAINTAIN_BYTES, Page, PluginEngine, StartEngine,
 };

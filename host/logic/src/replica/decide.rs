@@ -9,12 +9,15 @@ use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
 use crate::model::trail::{Arrival, Attempt, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{DataTypes, Inspectors, NewState, ResolverHash, TypeError, validate_state};
+use crate::port::{DataTypes, Edit, Inspectors, NewState, ResolverHash, TypeError, validate_state};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
 use crate::protocol::operation::Condition;
 use alloc::format;
 use alloc::sync::Arc;
 use bytes::Bytes;
+
+/// A state forgets its removals each time that it grows past a multiple of this size.
+const FORGET_EVERY_BYTES: usize = 4 << 10;
 
 /// What a round needs to call the data type of its key, and the validators of its commands.
 #[derive(Clone, Copy)]
@@ -256,7 +259,13 @@ impl<'a> Register<'a> {
                 let input_bytes = self.value.as_ref().map_or(0, Bytes::len) + operation.len();
                 types.blame(plugin, self.draft.key_hash, command.connection, input_bytes, reason);
             }
-            applied.map(|NewState { state, reply }| (Some(state), reply))
+            let NewState { mut state, reply } = applied?;
+            // No write is concurrent with another, so each removal is stable at once.
+            let steps = |state: &Bytes| state.len() / FORGET_EVERY_BYTES;
+            if steps(&state) > self.value.as_ref().map_or(0, steps) && types.keeps_removals(plugin) {
+                state = types.edit(plugin, &state, Edit::Forget(revision))?;
+            }
+            Ok((Some(state), reply))
         };
         match &command.action {
             Action::Read | Action::Touch => Ok((self.value.clone(), None)),

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{
-    Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
+    Columns, DataTypes, Edit, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -561,6 +561,14 @@ impl DataTypes for Sandbox {
 
     fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
         self.data_type_or_builtin(data_type)?.drop_before(state, cutoff)
+    }
+
+    fn keeps_removals(&self, data_type: ResolverHash) -> bool {
+        self.data_type_or_builtin(data_type).is_ok_and(|data_type| data_type.keeps_removals())
+    }
+
+    fn edit(&self, data_type: ResolverHash, state: &Bytes, edit: Edit) -> Result<Bytes, TypeError> {
+        self.data_type_or_builtin(data_type)?.edit(state, edit)
     }
 
     fn replacement(&self, data_type: ResolverHash, value: &Bytes) -> Result<Bytes, TypeError> {

@@ -4,7 +4,7 @@ use super::layout::{EU, US, ask, done, wait_both_print};
 use mks_tests_cluster::Cluster;
 
 /// Each counter, with its total after the cut. Only a new value in its own region removes the addition that expired.
-const COUNTERS: [(&str, &str); 3] = [("deleted", "100"), ("expired-and-reused", "1110"), ("expired", "1011")];
+const COUNTERS: [(&str, &str); 3] = [("deleted", "1100"), ("expired-and-reused", "1110"), ("expired", "1011")];
 const NOT_FOUND: i32 = 3;
 
 pub(super) fn prepare(cluster: &Cluster) {
@@ -29,7 +29,7 @@ pub(super) async fn change(cluster: &Cluster) {
     }
 }
 
-/// Waits until the delete has removed the old value in both regions, and no expiry has removed a later addition.
+/// Waits until the delete has removed the old value in both regions, and nothing has removed a later addition.
 pub(super) async fn wait_merged(cluster: &Cluster) {
     for (name, total) in COUNTERS {
         wait_both_print(cluster, &format!("counter get {name} -k visits"), total).await;

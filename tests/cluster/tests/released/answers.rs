@@ -59,7 +59,10 @@ pub(super) fn assert_kept(old: &Value, new: &Value, what: &str) {
 }
 
 fn has_corrected_type(keyspace: &serde_json::Map<String, Value>) -> bool {
-    matches!(keyspace.get("data_type").and_then(Value::as_str), Some("or-set" | "lww-map" | "json"))
+    matches!(
+        keyspace.get("data_type").and_then(Value::as_str),
+        Some("or-set" | "lww-map" | "json" | "g-counter" | "pn-counter")
+    )
 }
 
 /// The path of the first field of `old` that is missing or different in `new`.
@@ -72,7 +75,7 @@ fn lost(old: &Value, new: &Value, path: &str) -> Option<String> {
                 Some(_) if VOLATILE.contains(&name.as_str()) => None,
                 // In a linearizable keyspace, the timestamp is a ballot, which a read can raise. The revision stays.
                 Some(_) if name.starts_with("written") && old.contains_key("revision") => None,
-                // These data types get a corrected build at level 8.
+                // These data types get a corrected build at level 8 or 9.
                 Some(_) if name == "resolver_hash" && has_corrected_type(old) => None,
                 Some(now) => lost(value, now, &path),
             }

@@ -19,7 +19,8 @@ impl WriteOp {
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
         let Version { written, expires_ms, .. } = self.write.version;
-        match (self.expected, self.write.version.is_tombstone()) {
+        let expires_ms = if self.write.version.is_remains() { 0 } else { expires_ms };
+        match (self.expected, self.write.version.is_tombstone() || self.write.version.is_remains()) {
             // A retry has found that the value was deleted after the operation.
             (ExpectedAnswer::AppliedAndViewed, true) => Answer::Viewed { answer: None, revision: None, expires_ms: 0 },
             (ExpectedAnswer::Touched, true) => Answer::Found { versions: Vec::new(), context: None, latest: written },

@@ -7,7 +7,7 @@ mod remote;
 mod retries;
 
 use super::dedup::{DedupResult, Retried};
-use crate::cluster::{Keyspace, Nodes};
+use crate::cluster::{Keyspace, Nodes, REMOVALS_LEVEL};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{Seen, fingerprint, touch_fingerprint};
@@ -301,13 +301,16 @@ impl Node {
     /// Builds the request that tells the local store to apply a CRDT operation. The key's current CRDT states, read
     /// from a quorum, are added to this request later.
     fn new_apply(&self, now: CheckedTime, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
-        let restore = request.operation.key().and_then(|key| self.view.state.backups.restores.get(&key.keyspace));
+        let key = request.operation.key();
+        let restore = key.and_then(|key| self.view.state.backups.restores.get(&key.keyspace));
         Apply {
             question: request.question.clone(),
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: keeps_expiry(request, keyspace),
             closed_at: restore.map(|restore| Hlc::from_ms(restore.since_ms)),
+            keeps_removals: self.view.state.level >= REMOVALS_LEVEL,
+            stable: key.map_or(Hlc::ZERO, |key| self.view.state.stable(self.view.place_of(key).1)),
             ..Apply::new(action)
         }
     }

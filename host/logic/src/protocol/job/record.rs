@@ -41,7 +41,7 @@ impl WriteJob {
         Self { job, write, policy, allocate_dot: None, required_dots: Vec::new(), needs_original: false, apply: None }
     }
 
-    /// Whether this write is a delete, which stores a tombstone.
+    /// Whether this write is a delete.
     #[must_use]
     pub fn is_delete(&self) -> bool {
         self.apply.as_ref().map_or(self.write.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
@@ -78,6 +78,10 @@ pub struct Apply {
     /// When a restore has closed the keyspace. All its attempts share this cutoff and this birth. So an attempt that
     /// has failed, and spreads later, removes no operation that followed the restore, and outlives no delete.
     pub closed_at: Option<Hlc>,
+    /// Whether the cluster has reached [`crate::cluster::REMOVALS_LEVEL`].
+    pub keeps_removals: bool,
+    /// The data type may forget the removals up to this time.
+    pub stable: Hlc,
     /// The deadline of the client's request. The write may be refused as busy if it can't be applied by then.
     pub until: Option<MonoUs>,
 }
@@ -95,6 +99,8 @@ impl Apply {
             wall_ms: 0,
             keeps_expiry: false,
             closed_at: None,
+            keeps_removals: false,
+            stable: Hlc::ZERO,
             until: None,
         }
     }
@@ -111,10 +117,10 @@ pub enum ApplyAction {
     Touch,
     /// Delete the value, so that the next operation starts from an empty state.
     Delete,
-    /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
+    /// Overwrite the key's CRDT value with the given state. Like a delete, it spares later operations.
     Replace(Bytes),
-    /// Give an absent key this state. It is joined with concurrent states. If the key has a value, a client's write
-    /// fails, and that of a restore only replicates the value again.
+    /// Give an absent key this state. It is joined with concurrent states. If the key has another value, a client's
+    /// write fails, and that of a restore only replicates the value again.
     Fill(Bytes),
     /// A retry of the CRDT operation with this dot, which was applied but may have missed its quorum. Only replicates
     /// the current state again.

@@ -1,95 +1,24 @@
 //! Applies operations, puts, touches, deletes and replacements to the local record of a data type (CRDT).
 
+mod content;
+
 use super::Ports;
 use super::working_copy::WorkingCopy;
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
 use crate::model::context::Context;
-use crate::model::id::{Dot, Incarnation};
-use crate::model::lineage::{self, Cutoffs};
-use crate::model::time::Hlc;
-use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{NewState, States, StoreError, TypeError, validate_state};
+use crate::model::id::Dot;
+use crate::model::lineage;
+use crate::model::version::{Version, value_digest};
+use crate::port::{StoreError, TypeError, validate_state};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::protocol::write::Write;
-use crate::replica::shadow::{Called, ShadowCollector};
+use crate::replica::shadow::ShadowCollector;
 use alloc::boxed::Box;
-use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
-
-/// A CRDT write, and the action that it takes on its record.
-struct TypedWrite<'a> {
-    job: &'a WriteJob,
-    apply: &'a Apply,
-    action: &'a ApplyAction,
-}
-
-/// The current value of a key that holds a CRDT, before a write is applied.
-struct CurrentValue {
-    /// The key's CRDT states that are neither deleted nor expired.
-    states: States,
-    /// The creation time and the delete cutoff that the updated state inherits. States created before the cutoff count
-    /// as deleted.
-    lineage: Lineage,
-    /// When the value expires, in Unix milliseconds. Zero means never.
-    expires_ms: u64,
-    /// When the content was last changed.
-    changed: Hlc,
-    /// The cutoff with which this write deletes or replaces the value.
-    cutoff_all: Hlc,
-}
-
-impl CurrentValue {
-    /// Whether the key has had a value that was deleted or has expired.
-    fn was_removed(&self) -> bool {
-        self.lineage.cutoff.max(self.lineage.expired_by) > Hlc::ZERO
-    }
-
-    fn of(versions: &[Version], job: &WriteJob, apply: &Apply) -> Self {
-        let cutoffs = Cutoffs::of(versions, apply.wall_ms);
-        let living = lineage::living_states(versions, apply.wall_ms);
-        let births = living.iter().filter_map(|state| cutoffs.birth(state));
-        let now = job.write.version.written.max(cutoffs.expired);
-        // As a cutoff, an expiry would also remove the states that another node has renewed.
-        let cutoff = cutoffs.deleted;
-        let mut expired_by = versions.iter().map(|version| version.lineage.expired_by).max().unwrap_or_default();
-        if cutoffs.expired > cutoffs.deleted {
-            expired_by = now.max(expired_by.next());
-        }
-        let born = births.clone().min().unwrap_or(now);
-        let trims = cutoffs.trims && cutoff > Hlc::ZERO;
-        let changed = living.iter().map(Version::changed).max();
-        Self {
-            states: States::of(&living),
-            lineage: Lineage { born, cutoff, trims, expired_by, ..Lineage::NONE },
-            changed: changed.unwrap_or_default(),
-            expires_ms: lineage::expires_ms(living.iter()),
-            cutoff_all: births.map(Hlc::next).fold(now, Hlc::max),
-        }
-    }
-}
-
-/// The content of the new version that results from a CRDT write.
-struct NewContent {
-    /// `None` for a tombstone.
-    state: Option<Bytes>,
-    lineage: Lineage,
-    expires_ms: u64,
-    reply: Option<Bytes>,
-}
-
-impl NewContent {
-    const fn tombstone(lineage: Lineage) -> Self {
-        Self { state: None, lineage: Lineage { born: Hlc::ZERO, ..lineage }, expires_ms: 0, reply: None }
-    }
-
-    const fn state(state: Bytes, lineage: Lineage, expires_ms: u64) -> Self {
-        Self { state: Some(state), lineage, expires_ms, reply: None }
-    }
-}
+use content::{CurrentValue, NewContent, TypedWrite};
 
 /// Turns the retry of a write that is `known` to be applied into a rewrite of the current state.
 fn action_to_take(
@@ -157,15 +86,16 @@ impl WorkingCopy {
             Ok(action) => action,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
-        if matches!(action, ApplyAction::Fill(_))
+        let state_bytes = base.states.bytes();
+        let write = TypedWrite { job, apply, base, dot, plugin: self.policy.resolver, ports };
+        if let ApplyAction::Fill(filled) = action
             && !job.write.restores
             && let Some(state) = lineage::alive(&inputs, apply.wall_ms).next()
+            && !write.has_value_of(filled)
         {
             return WriteOutcome::HasValue(Box::new(Version { value: None, ..state.clone() }));
         }
-        let state_bytes = base.states.bytes();
-        let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
-        let NewContent { state, lineage, expires_ms, reply } = match content {
+        let NewContent { state, lineage, expires_ms, reply } = match write.content(action, collector) {
             Ok(content) if content.state.as_ref().is_none_or(|state| u32::try_from(state.len()).is_ok()) => content,
             Ok(_) => return WriteOutcome::NotApplied(TypeError::Failed("the new state is too large".into())),
             Err(error) => {
@@ -179,14 +109,14 @@ impl WorkingCopy {
         {
             return WriteOutcome::NotApplied(error);
         }
-        let view = |question| ports.types.view(self.policy.resolver, state.as_slice(), question);
-        let question = if state.is_some() { apply.question.as_ref() } else { None };
+        let digest = value_digest(state.as_deref());
+        let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..*new };
+        let view = |question| ports.types.view(self.policy.resolver, version.value.as_slice(), question);
+        let question = apply.question.as_ref().filter(|_| !version.is_tombstone() && !version.is_remains());
         let answer = match question.map(view).transpose() {
             Ok(answer) => answer,
             Err(error) => return WriteOutcome::NotApplied(error),
         };
-        let digest = value_digest(state.as_deref());
-        let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..*new };
         let receipt = |id| Receipt { id, dot, written: version.written, epoch: None };
         self.receipts.extend(job.write.receipt.map(receipt));
         self.count_discarded(&inputs);
@@ -195,73 +125,6 @@ impl WorkingCopy {
         self.put(version.clone(), false);
         self.jobs.push(i);
         WriteOutcome::Applied { version: Box::new(version), superseded, reply, answer }
-    }
-
-    /// Computes the content of the new version for a CRDT write. Calls the data type plugin, unless the new version is
-    /// a tombstone.
-    fn content(
-        &self,
-        TypedWrite { job, apply, action }: TypedWrite<'_>,
-        CurrentValue { states, lineage, expires_ms, changed, cutoff_all }: CurrentValue,
-        dot: Dot,
-        ports: Ports<'_>,
-        collector: &mut ShadowCollector<'_>,
-    ) -> Result<NewContent, TypeError> {
-        let plugin = self.policy.resolver;
-        let trims = || ports.types.trims(plugin);
-        // Joining a state with itself forces the plugin to decode it.
-        let validated = |state: &Bytes| {
-            ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
-                TypeError::Failed(reason) => TypeError::Refused(format!("it can't read this state: {reason}")),
-                error => error,
-            })
-        };
-        let mut operate = |operation: &Bytes| {
-            let actor = lineage.actor(ports.dots.actor(dot.incarnation));
-            let now = job.write.version.written;
-            // A type that trims gets the timestamp as its counter, so that its dots tell old content from new. That
-            // takes another actor, because a rollback may bring the lower counters back.
-            let timed = Dot { incarnation: Incarnation(actor.0 ^ 1), counter: now.0, ..dot };
-            let at = (if trims() { timed } else { Dot { incarnation: actor, ..dot } }, now);
-            let expires_ms =
-                if apply.keeps_expiry && !states.is_empty() { expires_ms } else { job.write.version.expires_ms };
-            let states = states.trimmed(ports.types, plugin)?;
-            let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
-            let (operation, made) = (operation.clone(), state.clone());
-            collector.add_operation(&job.write.key, plugin, || Called::Operation { at, states, operation, made });
-            Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
-        };
-        // The same content must not pass for newer than a concurrent delete, which would leave an empty value.
-        let repeat = |expires_ms| {
-            let state = ports.types.join(plugin, &states.trimmed(ports.types, plugin)?)?;
-            Ok(NewContent::state(state, Lineage { changed, ..lineage }, expires_ms))
-        };
-        match action {
-            ApplyAction::Operate(operation) => operate(operation),
-            ApplyAction::Put(value) => operate(&ports.types.replacement(plugin, value)?),
-            ApplyAction::Delete => {
-                Ok(NewContent::tombstone(Lineage { cutoff: cutoff_all, trims: trims(), ..Lineage::NONE }))
-            }
-            ApplyAction::Replace(state) => {
-                let cutoff = apply.closed_at.map_or(cutoff_all, |closed_at| closed_at.max(lineage.cutoff));
-                // The new state may share its dots with a straddling one, which would hide its content. So this cutoff
-                // does not trim.
-                let trims = lineage.trims && cutoff == lineage.cutoff;
-                let lineage = Lineage { born: cutoff, cutoff, trims, ..lineage };
-                Ok(NewContent::state(validated(state)?, lineage, job.write.version.expires_ms))
-            }
-            ApplyAction::Fill(state) if states.is_empty() => {
-                // An expired value with a later birth would count as a part of this one.
-                let closed_at = if lineage.expired_by == Hlc::ZERO { apply.closed_at } else { None };
-                let born = closed_at.map_or(lineage.born, |closed_at| closed_at.max(lineage.cutoff));
-                Ok(NewContent::state(validated(state)?, Lineage { born, ..lineage }, job.write.version.expires_ms))
-            }
-            // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
-            // deleted or has expired.
-            ApplyAction::Rewrite(_) | ApplyAction::Touch if states.is_empty() => Ok(NewContent::tombstone(lineage)),
-            ApplyAction::Rewrite(_) | ApplyAction::Fill(_) => repeat(expires_ms),
-            ApplyAction::Touch => repeat(job.write.version.expires_ms),
-        }
     }
 
     /// Records that the data type plugin failed on an operation. Repeated failures put the plugin in quarantine.

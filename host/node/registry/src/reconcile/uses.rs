@@ -2,7 +2,7 @@
 
 use super::Reconciler;
 use crate::registry::built_in;
-use mks_logic::cluster::{Copies, Entry, Keyspace, State};
+use mks_logic::cluster::{Copies, Entry, Keyspace, REMOVALS_LEVEL, State};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{DataTypes, ResolverHash, Role, TypeError};
@@ -38,10 +38,10 @@ impl Reconciler {
         self.replaced_types.keys().copied().collect()
     }
 
-    /// A keyspace keeps the build of its built-in data type. Those of earlier releases lack trimming and puts, and
-    /// `json` could mix two replacements, or take a JSON Patch for a document. So once all members run this release,
-    /// such a keyspace gets this node's build, which reads the same states. A keyspace whose type has documents gets
-    /// that role then. Every member proposes that, and the first proposal takes effect.
+    /// A keyspace keeps the build of its built-in data type. Those of earlier releases lack trimming, removals and
+    /// puts, and `json` could mix two replacements, or take a JSON Patch for a document. So once all members run this
+    /// release, such a keyspace gets this node's build, which reads the same states. A keyspace whose type has
+    /// documents gets that role then. Every member proposes that, and the first proposal takes effect.
     pub(super) async fn correct_types(&mut self, state: &State) {
         for (id, keyspace) in &state.keyspaces {
             let hash = keyspace.resolver_hash;
@@ -78,7 +78,8 @@ impl Reconciler {
             let types = plugins.data_types();
             let lacks_trimming = || !types.trims(used) && types.trims(own);
             let misreads_patches = || level >= OBJECT_PATCHES_LEVEL && name == "json" && takes_arrays(types, used);
-            (own != used && (lacks_trimming() || misreads_patches())).then_some(own)
+            let lacks_removals = || level >= REMOVALS_LEVEL && !types.keeps_removals(used) && types.keeps_removals(own);
+            (own != used && (lacks_trimming() || lacks_removals() || misreads_patches())).then_some(own)
         })
         .await
     }

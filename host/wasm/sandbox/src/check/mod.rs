@@ -9,7 +9,7 @@ use crate::data_type::{self, DataType, DataTypeError, Effect};
 use crate::resolver::{self, MetadataAnswer, Moment, Resolver};
 use crate::runtime::values::Values;
 use bytes::Bytes;
-use mks_laws::{Answer, Life, Update, Version};
+use mks_laws::{Answer, Edit, Life, Update, Version};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{Columns, ResolveError, Verdict};
@@ -440,6 +440,14 @@ impl mks_laws::DataType for TestedDataType<'_> {
 
     fn drop_before(&self, life: Life, state: &[u8], cutoff: u64) -> Result<Result<Vec<u8>, String>, String> {
         self.with_instance(life, |instance| self.data_type.drop_before_in(instance, state, cutoff))
+    }
+
+    fn keeps_removals(&self) -> bool {
+        self.data_type.keeps_removals()
+    }
+
+    fn edit(&self, state: &[u8], edit: Edit) -> Result<Result<Vec<u8>, String>, String> {
+        self.with_instance(Life::Fresh, |instance| self.data_type.edit_in(instance, state, edit))
     }
 
     fn replacement(&self, value: &[u8]) -> Option<Result<Result<Vec<u8>, String>, String>> {

@@ -11,6 +11,7 @@
 mod error;
 mod limits;
 mod trimming;
+mod removals;
 mod documents;
 
 pub use documents::exports_documents;
@@ -25,7 +26,7 @@ use crate::order::declares_order;
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
 use crate::runtime::bindings::meanings::meaning;
-use crate::runtime::bindings::{replaceable, trimmable};
+use crate::runtime::bindings::{removable, replaceable, trimmable};
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
 use crate::runtime::cpu_clock::thread_cpu_time;
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
@@ -47,6 +48,8 @@ const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 const MEANING: Interface = Interface("my-key-store:meaning/meaning@0.1.0");
 /// The WIT interface of data types that can tell old content from new.
 const TRIMMING: Interface = Interface("my-key-store:trimming/trimming@0.1.0");
+/// The WIT interface of data types that keep deletes, expiry and imports in their states.
+const REMOVALS: Interface = Interface("my-key-store:removals/removals@0.1.0");
 /// The WIT interface of data types that take puts.
 const DOCUMENTS: Interface = Interface("my-key-store:documents/documents@0.1.0");
 /// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
@@ -83,6 +86,7 @@ pub struct DataType {
     delta: Option<crdt_delta::GuestIndices>,
     meaning: Option<meaning::GuestIndices>,
     trimming: Option<trimmable::trimming::GuestIndices>,
+    removals: Option<removable::removals::GuestIndices>,
     documents: Option<replaceable::documents::GuestIndices>,
     declares_order: bool,
     limits: CallLimits,
@@ -100,6 +104,7 @@ pub(crate) struct Instance {
     delta: Option<crdt_delta::Guest>,
     meaning: Option<meaning::Guest>,
     trimming: Option<trimmable::trimming::Guest>,
+    removals: Option<removable::removals::Guest>,
     documents: Option<replaceable::documents::Guest>,
 }
 
@@ -144,6 +149,9 @@ impl DataType {
         let trims = loader.exports(&loaded.component).iter().any(|export| TRIMMING.is_of_same_name(export));
         let trimming = trims.then(|| trimmable::trimming::GuestIndices::new(&component));
         let trimming = trimming.transpose().map_err(wrong(TRIMMING))?;
+        let keeps_removals = loader.exports(&loaded.component).iter().any(|export| REMOVALS.is_of_same_name(export));
+        let removals = keeps_removals.then(|| removable::removals::GuestIndices::new(&component));
+        let removals = removals.transpose().map_err(wrong(REMOVALS))?;
         let documents = exports_documents(bytes).then(|| replaceable::documents::GuestIndices::new(&component));
         let documents = documents.transpose().map_err(wrong(DOCUMENTS))?;
         let hash = ResolverHash(*loaded.hash.as_bytes());
@@ -157,6 +165,7 @@ impl DataType {
             delta,
             meaning,
             trimming,
+            removals,
             documents,
             declares_order: declares_order(bytes),
             limits,
@@ -450,9 +459,11 @@ impl DataType {
         let meaning = meaning.transpose().map_err(explain)?;
         let trimming = self.trimming.as_ref().map(|trimming| trimming.load(&mut store, &exports));
         let trimming = trimming.transpose().map_err(explain)?;
+        let removals = self.removals.as_ref().map(|removals| removals.load(&mut store, &exports));
+        let removals = removals.transpose().map_err(explain)?;
         let documents = self.documents.as_ref().map(|documents| documents.load(&mut store, &exports));
         let documents = documents.transpose().map_err(explain)?;
-        Ok(Instance { crdt, meaning, trimming, documents, delta: delta.transpose().map_err(explain)?, store })
+        Ok(Instance { crdt, meaning, trimming, removals, documents, delta: delta.transpose().map_err(explain)?, store })
     }
 
     /// Runs `call` in a new plugin instance, and updates the call statistics. `input_bytes` determines the time and

@@ -12,10 +12,10 @@ impl DataType {
         self.trimming.is_some()
     }
 
-    /// Returns a stored state without its content from before `cutoff`.
-    pub(crate) fn drop_before(&self, state: &[u8], cutoff: Hlc) -> Result<Bytes, TypeError> {
+    /// Returns a stored state without its content from before `cutoff`. A type that does not trim keeps all of it.
+    pub(crate) fn drop_before(&self, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
         if !self.trims() {
-            return Err(TypeError::lacks_trimming());
+            return Ok(state.clone());
         }
         let trimmed = self.call_fresh(state.len(), |instance| self.drop_before_in(instance, state, cutoff.0));
         trimmed.map(Bytes::from).map_err(|error| self.failed_on_stored(error))

@@ -49,6 +49,16 @@ pub(crate) mod trimmable {
     pub(crate) use exports::my_key_store::trimming::trimming;
 }
 
+/// Bindings for the optional export with which a data type keeps deletes, expiry and imports in its states.
+pub(crate) mod removable {
+    wasmtime::component::bindgen!({
+        path: "../../../proto/plugin/removals.wit",
+        world: "my-key-store:removals/removable@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::removals::removals;
+}
+
 /// Bindings for the optional export with which a data type takes puts.
 pub(crate) mod replaceable {
     wasmtime::component::bindgen!({

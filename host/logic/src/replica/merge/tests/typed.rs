@@ -309,3 +309,24 @@ fn a_failed_attempt_of_a_restore_removes_no_later_operation() {
     commit_group(&here, &[replicated(&failed, &outcome)]);
     assert_eq!(value(&here, 100), ["b", "x"]);
 }
+
+#[test]
+fn a_value_that_can_not_be_split_survives_a_delete_or_an_import_only_if_it_changes_later() {
+    for (action, at, expected) in [
+        (ApplyAction::Delete, 15, vec![]),
+        (ApplyAction::Delete, 25, vec!["a", "b"]),
+        (ApplyAction::Replace("7/7/7 x".into()), 15, vec!["x"]),
+        (ApplyAction::Replace("7/7/7 x".into()), 25, vec!["a", "b", "x"]),
+    ] {
+        let (here, there) = (Disk::default(), Disk::default());
+        write(&here, 10, add("a"), None);
+        let mut concurrent = write_at(at, add("b"), None, &here.record(&tally()));
+        concurrent.write.version.dot.node = NodeId(2);
+        let outcome = commit_group(&there, std::slice::from_ref(&concurrent)).remove(0);
+        let mut ending = write_at(20, action, None, &Record::default());
+        ending.apply.as_mut().unwrap().keeps_removals = true;
+        commit_group(&here, &[ending]);
+        commit_group(&here, &[replicated(&concurrent, &outcome)]);
+        assert_eq!(value(&here, 30), expected);
+    }
+}

@@ -6,7 +6,7 @@ use mks_logic::index::digest::key_hash;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{
-    Columns, DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, NewState, Resolve, ResolveError,
+    Columns, DataTypes, Edit, Finding, InspectError, InspectedRow, Inspectors, Merged, NewState, Resolve, ResolveError,
     ResolverHash, Siblings, TypeError, Verdict,
 };
 use mks_logic::replica::Ports;
@@ -26,6 +26,7 @@ enum Memo {
     Join { states: Vec<Bytes>, result: Result<Bytes, TypeError> },
     View { states: Vec<Bytes>, question: Bytes, result: Result<Bytes, TypeError> },
     Trim { state: Bytes, cutoff: Hlc, result: Result<Bytes, TypeError> },
+    Edit { state: Bytes, edit: Edit, result: Result<Bytes, TypeError> },
     Replacement { value: Bytes, result: Result<Bytes, TypeError> },
     Inspect { rows: Vec<InspectedRow>, result: Result<Vec<Finding>, InspectError> },
     Merge { siblings: Box<Siblings>, result: Result<Merged, ResolveError> },
@@ -194,6 +195,20 @@ impl DataTypes for PluginCalls<'_> {
         };
         let memo = |result| Memo::Trim { state: input.clone(), cutoff: at, result };
         self.memoized(data_type, find, || self.parts.types.drop_before(data_type, input, at), memo)
+    }
+
+    fn keeps_removals(&self, data_type: ResolverHash) -> bool {
+        self.parts.types.keeps_removals(data_type)
+    }
+
+    fn edit(&self, data_type: ResolverHash, input: &Bytes, call: Edit) -> Result<Bytes, TypeError> {
+        self.check_time().map_err(TypeError::NoSpace)?;
+        let find = |memo: &Memo| match memo {
+            Memo::Edit { state, edit, result } if (state, *edit) == (input, call) => Some(result.clone()),
+            _ => None,
+        };
+        let memo = |result| Memo::Edit { state: input.clone(), edit: call, result };
+        self.memoized(data_type, find, || self.parts.types.edit(data_type, input, call), memo)
     }
 
     fn replacement(&self, data_type: ResolverHash, input: &Bytes) -> Result<Bytes, TypeError> {

@@ -53,7 +53,7 @@ const MERGE_WAIT_DIVISOR: u32 = 20;
 /// Whether the commit of a write may call a plugin. A replicated state of a data type is stored without a call.
 pub(super) fn may_call_plugin(job: &WriteJob) -> bool {
     match &job.apply {
-        Some(apply) => apply.action != ApplyAction::Delete,
+        Some(apply) => apply.action != ApplyAction::Delete || apply.keeps_removals,
         None => matches!(job.policy.role, Role::Resolver | Role::WriteMerger),
     }
 }
