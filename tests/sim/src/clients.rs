@@ -9,6 +9,7 @@ mod retries;
 use crate::excuse::Excuse;
 use crate::fault::Fault;
 use crate::history::{Action, History, Observed};
+use crate::mocks::data_types::exported_value;
 use crate::mocks::inspectors::is_always_valid;
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
@@ -441,7 +442,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         }
         // These operations name no individual keys. For range reads and scans, `lists::parts` finds the keys.
         Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => Vec::new(),
-        Operation::PutState { .. } => unreachable!("no workload imports states"),
+        Operation::PutState { key, state } => vec![(key, Action::Write(Some(exported_value(state))))],
         Operation::Touch { .. } => unreachable!("touches have their own history"),
     }
 }

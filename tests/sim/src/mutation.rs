@@ -187,6 +187,16 @@ mutations! {
     DeleteUntrimmed, "delete-untrimmed";
     /// Injected bug: an operation on an expired value deletes it, although another region has renewed it.
     ExpiryCutsOff, "expiry-cuts-off";
+    /// Injected bug: the delete of a counter discards each state that is older, with all its later increments.
+    CounterCutOff, "counter-cut-off";
+    /// Injected bug: an expired set forgets its removals, so a renewal brings the elements back.
+    ExpiryForgets, "expiry-forgets";
+    /// Injected bug: a data type forgets removals that other owners have not seen.
+    ForgetsEarly, "forgets-early";
+    /// Injected bug: an imported state keeps its dots, so states that have seen them remove its content.
+    ImportKeepsDots, "import-keeps-dots";
+    /// Injected bug: an import discards each state that is older, with all its later content.
+    ImportCutsOff, "import-cuts-off";
     /// Injected bug: a query of a data type ignores the client's session token.
     ViewWithoutSession, "view-without-session";
     /// Injected bug: the Raft leader raises the cluster's feature level without checking that all members support it.

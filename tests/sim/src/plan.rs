@@ -93,6 +93,8 @@ pub struct Plan {
     pub watched: bool,
     /// Whether clients also delete keys that hold CRDTs.
     pub deletes_types: bool,
+    /// Whether clients also import states of CRDTs, as an undo does too.
+    pub imports: bool,
     /// The longest lifetime that clients give a value, or 0 if no value expires.
     pub ttl_ms: u64,
     /// Whether clients also touch keys. In a linearizable keyspace, some puts or all increments keep the lifetime.

@@ -181,6 +181,14 @@ fn fixed_seeds_with_regions_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_deletes_and_imports_across_a_cut_hold() {
+    let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / REGION_CUTS_DIVISOR;
+    for scenario in ["cut-counters", "cut-renewals", "cut-imports"].map(|name| Scenario::named(name).unwrap()) {
+        (0..seeds).for_each(|seed| drop(must_hold(&scenario.plan(seed), &Reduction::default())));
+    }
+}
+
+#[test]
 fn fixed_seeds_with_backups_hold() {
     let total = all_hold(Plan::backups, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / BACKUPS_DIVISOR);
     let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);

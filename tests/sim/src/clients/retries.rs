@@ -45,7 +45,7 @@ pub(super) fn coordinates(request: &Request, machine: &Machine) -> bool {
             state.owners_in(key.place(state.partition_bits).partition, key.keyspace, home).has(machine.id)
         }
         // A non-owner forwards the retry to the owner that knows the request id.
-        Operation::Apply { .. } => true,
+        Operation::Apply { .. } | Operation::PutState { .. } => true,
         _ => false,
     }
 }

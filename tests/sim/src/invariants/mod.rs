@@ -151,6 +151,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<consistency::linearizable::documents::ValidDocuments>::default(),
         Box::<consistency::joins::Joins>::default(),
         Box::<consistency::data_types::later_content::LaterContent>::default(),
+        Box::<consistency::data_types::later_content::Imports>::default(),
         Box::<node::leftovers::Leftovers>::default(),
         Box::<cluster::levels::Levels>::default(),
         Box::<consistency::linearizable::Linearizable>::default(),

@@ -7,12 +7,18 @@
 //!
 //! - The counter keeps each actor's longer list of increments.
 //! - The set drops an element if one state has seen it added but no longer contains it.
+//!
+//! Both keep removals as the built-in types do.
+
+mod counter;
+mod set;
 
 use bytes::Bytes;
+use counter::Counter;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
-use mks_logic::port::{NewState, ResolverHash, TypeError};
-use std::collections::{BTreeMap, BTreeSet};
+use mks_logic::port::{Edit, NewState, ResolverHash, TypeError};
+use set::Set;
 
 pub const COUNTER_PLUGIN: ResolverHash = ResolverHash([3; 32]);
 pub const SET_PLUGIN: ResolverHash = ResolverHash([4; 32]);
@@ -24,17 +30,8 @@ pub const REPLACE: &[u8] = b"=";
 /// A CRDT actor: a node id and that node's incarnation (start number).
 type Actor = (u64, u64);
 
-/// A mock counter CRDT that lists the operations of each actor in order. A merge keeps each actor's longer list.
-#[derive(Default)]
-struct Counter(BTreeMap<Actor, Vec<u64>>);
-
-/// A mock observed-remove set (OR-set). It stores each element with the id (dot) of the operation that added the
-/// element. A version vector records each actor's latest addition.
-#[derive(Default)]
-struct Set {
-    elements: BTreeSet<(u64, Actor, u64)>,
-    seen: BTreeMap<Actor, u64>,
-}
+/// Reads the numbers of a state.
+struct Numbers(std::vec::IntoIter<u64>);
 
 /// Merges the CRDT `states`, and applies an operation to the result.
 ///
@@ -45,18 +42,17 @@ pub fn apply(plugin: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8])
     let state = if plugin == COUNTER_PLUGIN {
         let mut counter = Counter::join(states)?;
         let replacement = operation.strip_prefix(REPLACE).filter(|value| value.len() == 8);
-        counter.0.retain(|_, _| replacement.is_none());
-        counter.0.entry(actor).or_default().push(number(replacement.unwrap_or(operation))?);
+        counter.lists.retain(|_, _| replacement.is_none());
+        counter.lists.entry(actor).or_default().push(number(replacement.unwrap_or(operation))?);
         counter.bytes()
     } else {
         let mut set = Set::join(states)?;
         let (word, element) = operation.split_first().ok_or_else(malformed)?;
         let element = number(element)?;
         if *word == b'+' {
-            set.seen.insert(actor, dot.counter);
-            set.elements.insert((element, actor, dot.counter));
+            set.add(element, actor, dot.counter);
         } else {
-            set.elements.retain(|(known, ..)| *known != element);
+            set.remove(element);
         }
         set.bytes()
     };
@@ -78,7 +74,7 @@ pub fn join(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> 
 /// If a state is malformed.
 pub fn view(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
     let shown: Vec<u64> = if plugin == COUNTER_PLUGIN {
-        Counter::join(states)?.0.into_values().flatten().collect()
+        Counter::join(states)?.increments()
     } else {
         Set::join(states)?.elements.into_iter().map(|(element, ..)| element).collect()
     };
@@ -105,70 +101,58 @@ pub fn id(states: &[Bytes]) -> Result<Bytes, TypeError> {
     Ok(encode([*first, all.len() as u64, *last].into_iter()))
 }
 
-impl Counter {
-    fn join(states: &[Bytes]) -> Result<Self, TypeError> {
-        let mut joined = Self::default();
-        for state in states {
-            let mut numbers = numbers(state)?.into_iter();
-            while let Some(node) = numbers.next() {
-                let mut next = || numbers.next().ok_or_else(malformed);
-                let (incarnation, length) = (next()?, next()?);
-                let list = (0..length).map(|_| next()).collect::<Result<Vec<u64>, _>>()?;
-                let known = joined.0.entry((node, incarnation)).or_default();
-                if (list.len(), &list) > (known.len(), known) {
-                    *known = list;
-                }
-            }
-        }
-        Ok(joined)
-    }
-
-    fn bytes(self) -> Bytes {
-        let row = |((node, incarnation), list): (Actor, Vec<u64>)| {
-            [node, incarnation, list.len() as u64].into_iter().chain(list).collect::<Vec<u64>>()
-        };
-        encode(self.0.into_iter().flat_map(row))
+/// Calls a function of the interface `removals`.
+///
+/// # Errors
+/// If the state is malformed.
+pub fn edit(plugin: ResolverHash, state: &Bytes, edit: Edit) -> Result<Bytes, TypeError> {
+    if plugin == COUNTER_PLUGIN {
+        Ok(Counter::join(std::slice::from_ref(state))?.edit(edit).bytes())
+    } else {
+        Ok(Set::read(state)?.edit(edit).bytes())
     }
 }
 
-impl Set {
-    fn join(states: &[Bytes]) -> Result<Self, TypeError> {
-        let mut joined = Self::default();
-        for state in states {
-            let other = Self::read(state)?;
-            let has_seen = |set: &Self, actor: &Actor, counter: u64| set.seen.get(actor).is_some_and(|h| *h >= counter);
-            let stays = |one: &Self, other: &Self| -> Vec<(u64, Actor, u64)> {
-                let stays = |add: &&(u64, Actor, u64)| other.elements.contains(*add) || !has_seen(other, &add.1, add.2);
-                one.elements.iter().filter(stays).copied().collect()
-            };
-            joined.elements = stays(&joined, &other).into_iter().chain(stays(&other, &joined)).collect();
-            for (actor, counter) in other.seen {
-                let known = joined.seen.entry(actor).or_default();
-                *known = counter.max(*known);
-            }
-        }
-        Ok(joined)
+/// A state with one increment or element, as a client imports it. All such states have the same dot, as those from one
+/// backup do. So other states may have seen and removed that dot.
+#[must_use]
+pub fn exported(plugin: ResolverHash, value: u64) -> Bytes {
+    if plugin == COUNTER_PLUGIN {
+        let mut counter = Counter::default();
+        counter.lists.insert((0, 0), vec![value]);
+        counter.bytes()
+    } else {
+        let mut set = Set::default();
+        set.add(value, (0, 0), 1);
+        set.bytes()
+    }
+}
+
+/// The increment or element of an [`exported`] state.
+///
+/// # Panics
+/// If it is another state.
+#[must_use]
+pub fn exported_value(state: &[u8]) -> u64 {
+    numbers(state).ok().and_then(|numbers| numbers.into_iter().max()).expect("an exported state")
+}
+
+impl Numbers {
+    fn of(state: &[u8]) -> Result<Self, TypeError> {
+        Ok(Self(numbers(state)?.into_iter()))
     }
 
-    fn read(state: &Bytes) -> Result<Self, TypeError> {
-        let mut numbers = numbers(state)?.into_iter();
-        let mut next = || numbers.next().ok_or_else(malformed);
-        let mut set = Self::default();
-        for _ in 0..next()? {
-            let actor = (next()?, next()?);
-            set.seen.insert(actor, next()?);
-        }
-        for _ in 0..next()? {
-            set.elements.insert((next()?, (next()?, next()?), next()?));
-        }
-        Ok(set)
+    fn next(&mut self) -> Result<u64, TypeError> {
+        self.0.next().ok_or_else(malformed)
     }
 
-    fn bytes(self) -> Bytes {
-        let seen = self.seen.iter().flat_map(|((node, incarnation), last)| [*node, *incarnation, *last]);
-        let adds = self.elements.iter().flat_map(|(element, actor, counter)| [*element, actor.0, actor.1, *counter]);
-        let counts = [self.seen.len() as u64, self.elements.len() as u64];
-        encode(std::iter::once(counts[0]).chain(seen).chain([counts[1]]).chain(adds))
+    fn actor(&mut self) -> Result<Actor, TypeError> {
+        Ok((self.next()?, self.next()?))
+    }
+
+    /// Reads a length, and that many numbers.
+    fn list(&mut self) -> Result<Vec<u64>, TypeError> {
+        (0..self.next()?).map(|_| self.next()).collect()
     }
 }
 

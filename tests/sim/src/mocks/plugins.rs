@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{
-    Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
+    Columns, DataTypes, Edit, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
 };
 use mks_logic::replica::shadow::{Findings, Replay};
 use std::collections::BTreeSet;
@@ -61,6 +61,10 @@ pub enum MockPlugins {
     Wrong,
     /// Healthy, but no data type trims its states. This is a deliberate bug.
     Untrimmed,
+    /// Healthy, but an expired set forgets its removals. This is a deliberate bug.
+    Forgetful,
+    /// Healthy, but an imported state keeps its dots. This is a deliberate bug.
+    Unrestated,
 }
 
 impl MockPlugins {
@@ -96,8 +100,12 @@ impl Resolve for MockPlugins {
         };
         let all = 0..conflicts.len();
         match self {
-            Self::Healthy | Self::Untrimmed if resolver == KEEP_PLUGIN => Ok(all.map(|_| Verdict::KeepAll).collect()),
-            Self::Healthy | Self::Untrimmed | Self::Wrong => Ok(all.map(keep).collect()),
+            Self::Healthy | Self::Untrimmed | Self::Forgetful | Self::Unrestated if resolver == KEEP_PLUGIN => {
+                Ok(all.map(|_| Verdict::KeepAll).collect())
+            }
+            Self::Healthy | Self::Untrimmed | Self::Forgetful | Self::Unrestated | Self::Wrong => {
+                Ok(all.map(keep).collect())
+            }
             Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::BadIndex => Ok(all.map(|i| Verdict::Keep(conflicts.rows(i).len() as u32)).collect()),
@@ -121,8 +129,12 @@ impl Resolve for MockPlugins {
         }
         match self {
             Self::Wrong if resolver != UNION_PLUGIN => Ok(Merged::Kept(vec![0])),
-            Self::Healthy | Self::Untrimmed if resolver == JOIN_PLUGIN => Ok(joined(siblings)),
-            Self::Healthy | Self::Untrimmed | Self::Wrong => Ok(Merged::Value(siblings.values.concat().into())),
+            Self::Healthy | Self::Untrimmed | Self::Forgetful | Self::Unrestated if resolver == JOIN_PLUGIN => {
+                Ok(joined(siblings))
+            }
+            Self::Healthy | Self::Untrimmed | Self::Forgetful | Self::Unrestated | Self::Wrong => {
+                Ok(Merged::Value(siblings.values.concat().into()))
+            }
             Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::BadIndex => Ok(Merged::Kept(vec![siblings.values.len() as u32])),
@@ -181,6 +193,19 @@ impl DataTypes for MockPlugins {
     fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
         self.is_shadow(data_type)?;
         data_types::drop_before(state, cutoff)
+    }
+
+    fn keeps_removals(&self, _: ResolverHash) -> bool {
+        !matches!(self, Self::Untrimmed)
+    }
+
+    fn edit(&self, data_type: ResolverHash, state: &Bytes, edit: Edit) -> Result<Bytes, TypeError> {
+        self.is_shadow(data_type)?;
+        match (self, edit) {
+            (Self::Forgetful, Edit::Expire(_)) => data_types::join(first_version(data_type), &[]),
+            (Self::Unrestated, Edit::Restate(..)) => Ok(state.clone()),
+            _ => data_types::edit(first_version(data_type), state, edit),
+        }
     }
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError> {

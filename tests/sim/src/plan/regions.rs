@@ -216,6 +216,23 @@ pub(super) fn cut_lifetimes(seed: u64) -> Plan {
     Plan { workload: Workload::Counts, deletes_types: false, ttl_ms: 1_000, ..cut_sets(seed) }
 }
 
+/// Across a cut, one region deletes counters that the other one still increments.
+pub(super) fn cut_counters(seed: u64) -> Plan {
+    // Epochs pass, so that the counters may forget their deletes.
+    Plan { workload: Workload::Counts, epoch_us: 200 * MS, lag_us: MS, ..cut_sets(seed) }
+}
+
+/// Across a cut, one region removes elements from an expired set, while the other one renews it.
+pub(super) fn cut_renewals(seed: u64) -> Plan {
+    Plan { deletes_types: false, ttl_ms: 1_000, keys: 8, ..cut_sets(seed) }
+}
+
+/// Across a cut, both regions delete, import and change sets or counters, which expire in some runs.
+pub(super) fn cut_imports(seed: u64) -> Plan {
+    let plan = if seed.is_multiple_of(2) { cut_sets(seed) } else { cut_counters(seed) };
+    Plan { imports: true, ttl_ms: if seed.is_multiple_of(3) { 1_000 } else { 0 }, ..plan }
+}
+
 pub(super) fn travelling_retries(seed: u64) -> Plan {
     let plan = with_faults(seed, &[Fault::RegionCut, Fault::Kill]);
     let limits = Limits { clock_offset_max_ms: 20, ..usual_limits() };

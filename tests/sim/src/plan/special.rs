@@ -36,6 +36,7 @@ impl Plan {
             lists: false,
             watched: false,
             deletes_types: false,
+            imports: false,
             ttl_ms: 0,
             rests: false,
             touches: false,

@@ -389,6 +389,11 @@ impl Plan {
         }
         self.deletes_types = self.workload.is_typed();
         self.ttl_ms = rng.pick(&[0, 300, 1_500]);
+        // Below this level, the delete of a counter takes later increments, and an expired set loses its removals.
+        if self.first_level() < mks_logic::cluster::REMOVALS_LEVEL {
+            self.deletes_types &= self.workload != Workload::Counts;
+            self.ttl_ms = if self.workload == Workload::Additions { 0 } else { self.ttl_ms };
+        }
         if self.workload != Workload::Tombstones && rng.chance(50) {
             let kept = PURGING_FAULTS.into_iter().filter(|fault| self.faults.has(*fault) && rng.chance(60));
             self.faults = kept.fold(FaultSet::default(), FaultSet::with);

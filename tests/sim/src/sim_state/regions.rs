@@ -2,6 +2,7 @@
 
 use super::SimState;
 use crate::history::{ALL_REGIONS, Action, Event};
+use crate::workloads::imports;
 use mks_logic::model::id::{NodeId, RegionId};
 use mks_logic::protocol::reach::Reach;
 use std::borrow::Cow;
@@ -37,8 +38,11 @@ impl SimState {
         let as_seen_in = |home: RegionId, event: &Event| {
             let counts = match event.action {
                 Action::Read(_) => home != RegionId::NONE && [home, ALL_REGIONS].contains(&event.home),
-                // A removal from a data type takes only what its own region has seen.
+                // A removal from a data type, also by an import, takes only what its own region has seen.
                 Action::Write(None) if self.plan.is_typed() && home == ALL_REGIONS => event.home == ALL_REGIONS,
+                Action::Write(Some(value)) if self.plan.imports && imports::replaces(value) && home == ALL_REGIONS => {
+                    event.home == ALL_REGIONS
+                }
                 Action::Write(_) if do_clocks_decide && event.home != home => false,
                 Action::Write(_) => self.binds(event.home, home),
             };

@@ -5,6 +5,7 @@ mod batches;
 mod carts;
 mod counts;
 mod deletes;
+pub(crate) mod imports;
 mod tombstones;
 mod joins;
 mod registers;

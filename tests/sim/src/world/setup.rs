@@ -179,6 +179,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::WrongWinner) if id == NodeId(1) => MockPlugins::Wrong,
             Some(Mutation::DeleteUntrimmed) => MockPlugins::Untrimmed,
+            Some(Mutation::ExpiryForgets) => MockPlugins::Forgetful,
+            Some(Mutation::ImportKeepsDots) => MockPlugins::Unrestated,
             _ => MockPlugins::Healthy,
         }
     }

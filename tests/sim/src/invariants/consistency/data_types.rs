@@ -2,10 +2,10 @@
 //!
 //! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
 //! - A set contains each acknowledged element that no client removed.
-//! - An element stays removed if the remove began after the add was acknowledged, unless the remove may have found the
-//!   set expired while another operation renewed it.
+//! - An element stays removed if the remove began after the add was acknowledged, also if the set has expired and
+//!   another operation has renewed it.
 //! - Deleting a key erases all operations that were acknowledged before the delete began. It erases no operation that
-//!   began after the delete ended.
+//!   began after the delete ended. The same holds for an import that replaces the value.
 //!
 //! Operations and elements are unique. An unacknowledged operation may take effect at any time after it began, or
 //! never.
@@ -18,6 +18,7 @@ use crate::history::{Action, Event, TimeUs};
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::{Expiries, Expiry};
+use crate::workloads::imports;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::event::Effect;
@@ -79,7 +80,10 @@ pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, S
         updates.expiries.extend(expiries.get(&at).map(expiry));
         match event.action {
             Action::Write(None) if event.observed.is_empty() => updates.deletes.push(interval),
-            Action::Write(Some(value)) => drop(updates.adds.insert(value, interval)),
+            Action::Write(Some(value)) => {
+                updates.adds.insert(value, interval);
+                updates.deletes.extend(imports::replaces(value).then_some(interval));
+            }
             Action::Write(None) => {
                 event.observed.iter().for_each(|value| updates.removes.entry(*value).or_default().push(interval))
             }
@@ -98,21 +102,6 @@ pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, S
 }
 
 impl Updates {
-    /// Whether `remove` may have found the set expired, which has held the element since `added`, while a concurrent
-    /// operation renewed it.
-    fn races_with_renewal(&self, remove: &Interval, added: TimeUs) -> bool {
-        let (began, Some(ended)) = *remove else { return false };
-        let may_be_expired = |(from, to): &Interval| *from < ended && to.is_none_or(|to| to >= added);
-        let is_concurrent =
-            |other: &Interval| other != remove && other.0 < ended && other.1.is_none_or(|at| at > began);
-        // Only an operation that has found the set alive renews it.
-        let may_renew = |(_, to): &Interval| {
-            let mut operations = self.adds.values().chain(self.removes.values().flatten());
-            operations.any(|other| is_concurrent(other) && to.is_none_or(|to| other.0 <= to))
-        };
-        self.expiries.iter().any(|expiry| may_be_expired(expiry) && may_renew(expiry))
-    }
-
     fn violation_in_read(&self, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
         let distinct: BTreeSet<u64> = shown.iter().copied().collect();
         if distinct.len() < shown.len() {
@@ -126,7 +115,7 @@ impl Updates {
             let saw_it =
                 |(asked, gone): &Interval| acked.is_some_and(|at| at < *asked) && gone.is_some_and(|at| at < began);
             let removes = self.removes.get(value).into_iter().flatten();
-            if removes.filter(|remove| !self.races_with_renewal(remove, *asked)).chain(&self.deletes).any(saw_it) {
+            if removes.chain(&self.deletes).any(saw_it) {
                 return Some(format!("{value} came back"));
             }
         }
@@ -138,7 +127,9 @@ impl Updates {
             self.deletes.iter().chain(&self.expiries).any(overlaps)
         };
         let lost = |(value, (asked, acked)): &(&u64, &Interval)| {
-            must(*acked) && !distinct.contains(value) && !may_be_gone(value) && !may_be_cleared(*asked)
+            // Imports may replace each other. The invariant `imports` checks them.
+            let is_due = must(*acked) && !imports::fills(**value);
+            is_due && !distinct.contains(value) && !may_be_gone(value) && !may_be_cleared(*asked)
         };
         self.adds.iter().find(lost).map(|(value, _)| format!("{value} is lost"))
     }
@@ -181,13 +172,9 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_element_returns_only_after_an_expiry_and_a_concurrent_renewal() {
-        let may_return = |expires: TimeUs, renewal: Interval| {
-            let (adds, removes) = ([(1, (10, Some(20))), (2, renewal)].into(), [(1, vec![(30, Some(40))])].into());
-            let updates = Updates { adds, removes, deletes: Vec::new(), expiries: vec![(expires, Some(expires))] };
-            updates.violation_in_read(&[1, 2], 100, 110).is_none()
-        };
-        assert!(may_return(35, (32, Some(45))) && !may_return(35, (36, Some(45))));
-        assert!(!may_return(50, (32, Some(45))) && !may_return(35, (22, Some(25))) && !may_return(35, (42, Some(45))));
+    fn a_removed_element_stays_away_also_after_an_expiry_and_a_concurrent_renewal() {
+        let (adds, removes) = ([(1, (10, Some(20))), (2, (32, Some(45)))].into(), [(1, vec![(30, Some(40))])].into());
+        let updates = Updates { adds, removes, expiries: vec![(35, Some(35))], ..Updates::default() };
+        assert_eq!(updates.violation_in_read(&[1, 2], 100, 110), Some("1 came back".into()));
     }
 }

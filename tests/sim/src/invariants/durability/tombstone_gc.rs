@@ -73,7 +73,8 @@ impl Invariant for TombstoneGc {
     }
 
     fn before_step(&mut self, sim: &SimState, node: NodeId, _input: &Input) -> Verdict {
-        if sim.plan.ttl_ms > 0 {
+        // The delete of a counter leaves an expired state.
+        if sim.plan.ttl_ms > 0 || sim.plan.deletes_types {
             let latest = self.walls.entry(node).or_default();
             *latest = sim.machine(node).now(sim.now_us).wall_ms.max(*latest);
         }

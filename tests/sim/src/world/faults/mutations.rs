@@ -146,6 +146,11 @@ impl World {
                 let held = machine.disk.record(&job.write.key.engine_key(machine.state.partition_bits));
                 job.write.superseded.unite(&held.context());
             }
+            Some(Mutation::CounterCutOff | Mutation::DeleteUntrimmed) => {
+                apply.keeps_removals &= apply.action != ApplyAction::Delete
+            }
+            Some(Mutation::ImportCutsOff) => apply.keeps_removals &= !matches!(apply.action, ApplyAction::Replace(_)),
+            Some(Mutation::ForgetsEarly) => apply.stable = job.write.version.written,
             Some(Mutation::ApplyUnread) => {
                 apply.seen.clear();
                 job.write.superseded = Context::default();
