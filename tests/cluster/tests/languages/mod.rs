@@ -12,6 +12,7 @@ mod project;
 mod python;
 mod python_clients;
 mod random_ids;
+mod removals;
 mod retries;
 mod same_answers;
 mod scripts;
