@@ -177,11 +177,12 @@ impl Node {
                 Ok(_) => return impossible(),
                 Err(error) => return self.finish(step, tag, Err(error)),
             };
+        let is_delete = |version: &Version| version.is_tombstone() || version.is_remains();
         match &op.call {
             PluginCall::View(text) => self.start_view(step, tag, &versions, latest, text.clone()),
             PluginCall::Get => self.start_view(step, tag, &versions, latest, Bytes::new()),
             // A touch of an absent key stores nothing.
-            PluginCall::Apply(ApplyAction::Touch, None) if versions.iter().all(Version::is_tombstone) => {
+            PluginCall::Apply(ApplyAction::Touch, None) if versions.iter().all(is_delete) => {
                 self.finish(step, tag, Ok(Answer::Found { versions: Vec::new(), context: None, latest }));
             }
             PluginCall::Merge => self.start_merge(step, tag, Rivals { versions, context, latest }),
