@@ -432,7 +432,7 @@ fn is_another_port(status: &Status) -> bool {
 
 fn another_port(status: &Status) -> String {
     match status.message() {
-        "" => "this port does not serve clients; it may be the peer port of a node".to_owned(),
+        "" => "this port does not know the call; it may be a peer port, or its node may need an upgrade".to_owned(),
         message => message.to_owned(),
     }
 }
