@@ -77,7 +77,8 @@ pub enum Intent<'a> {
 /// What a retry does, after it has read its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RetryStep {
-    /// It writes directly above the timestamp `after`. If `expires_ms` is set, that replaces the lifetime of the request.
+    /// It writes directly above the timestamp `after`. If `expires_ms` is set, that replaces the lifetime of the
+    /// request.
     Write { after: Hlc, expires_ms: Option<u64> },
     /// It touches `original`, with the timestamp directly above `after`.
     Touch { original: Version, after: Hlc, expires_ms: Option<u64> },

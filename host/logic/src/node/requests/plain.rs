@@ -1,8 +1,8 @@
 //! Gives each attempt of a write in a plain keyspace its [`Turn`], by the rules of [`crate::coordinator::fence`].
 //!
-//! A prompt first attempt starts at once. One that is late, or whose sender can't tell whether it is the first, *claims*
-//! its request id from a majority of the owners. Each owner grants an id once, so at most one attempt wins. A retry
-//! claims the id too: that stops a late first attempt, or tells how long one may still run.
+//! A prompt first attempt starts at once. One that is late, or whose sender can't tell whether it is the first,
+//! *claims* its request id from a majority of the owners. Each owner grants an id once, so at most one attempt wins. A
+//! retry claims the id too: that stops a late first attempt, or tells how long one may still run.
 
 mod grants;
 
@@ -25,7 +25,8 @@ use alloc::vec::Vec;
 /// How often an attempt asks silent owners again. After that time, a majority of the answers decides.
 const ASK_AGAIN_US: MonoUs = 100_000;
 
-/// Whether an id is a UUIDv7 of an earlier day. Random bytes that look like one nearly always have a time in the future.
+/// Whether an id is a UUIDv7 of an earlier day. Random bytes that look like one nearly always have a time in the
+/// future.
 fn is_outdated(id: RequestId, now_ms: u64) -> bool {
     made_ms(id).is_some_and(|made_ms| made_ms < now_ms)
 }

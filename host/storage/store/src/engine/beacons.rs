@@ -9,8 +9,8 @@
 //! number. Otherwise the store reports corruption. Beacons go with writes, and the store adds one after its last write.
 //!
 //! A store that closes in order repeats the number in the file. A start erases that. If the store
-//! was opened after a crash only a few minutes before, it adds the number a third time: nodes must still reckon with the
-//! writes that the crash may have lost.
+//! was opened after a crash only a few minutes before, it adds the number a third time: nodes must still reckon with
+//! the writes that the crash may have lost.
 
 use super::KEYS_END;
 use bytes::Bytes;

@@ -49,7 +49,8 @@ fn raise_fence(request: &mut Request, earlier: u64) {
 }
 
 impl Node {
-    /// Starts the items of a batch, and collects their replies. An item that its validator has not accepted fails alone.
+    /// Starts the items of a batch, and collects their replies. An item that its validator has not accepted fails
+    /// alone.
     pub(super) fn start_batch(
         &mut self,
         step: &mut Step<'_>,
