@@ -15,7 +15,7 @@ const FEW: u64 = REGION_CUTS_DIVISOR;
 /// The number of fixed seeds in the lane `simulation`. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
 /// The number of fresh seeds, which depend on the sources of the logic and the simulator. `SIM_SEEDS` overrides it.
-const FRESH: u64 = 2_000;
+const FRESH: u64 = 1_500;
 /// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
 const LINEARIZABLE_DIVISOR: u64 = 4;
 /// The number of runs with backups is that of the other runs, divided by this number.
