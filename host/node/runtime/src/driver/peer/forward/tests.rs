@@ -49,7 +49,7 @@ fn requests() -> Vec<Request> {
         keeps_ttl: number > 0,
         question: Some(vec![b'?'; number.into()].into()),
         first_arrived_ms: Some(number.into()),
-        may_be_first: number % 2 == 0,
+        may_be_first: number.is_multiple_of(2),
         last_seen: Some(Hlc(number.into())),
         turn: mks_logic::protocol::request::Turn::Free,
         session: Some(Box::default()),
