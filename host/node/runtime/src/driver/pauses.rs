@@ -56,3 +56,31 @@ impl Pauses {
         std::mem::take(&mut self.held)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_logic::model::id::{Key, KeyspaceId};
+    use mks_logic::protocol::answer::Reply;
+    use mks_logic::protocol::operation::Operation;
+    use mks_logic::protocol::request::Request;
+    use tokio::sync::oneshot;
+
+    fn delete() -> (Call, oneshot::Receiver<Reply>) {
+        let key = Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: "".into() };
+        let (sender, caller) = oneshot::channel();
+        (Call { request: Request::new(Operation::Delete { key }), waiter: Waiter::One(sender), trace: None }, caller)
+    }
+
+    #[tokio::test]
+    async fn after_a_pause_only_the_writes_whose_callers_still_wait_begin() {
+        let mut pauses = Pauses::default();
+        let [(before, _first), (awaited, _second), (abandoned, third)] = [(); 3].map(|()| delete());
+        assert!(pauses.admit(0, before).is_some());
+        let now_us = 2 * PAUSE_US;
+        assert!(pauses.admit(now_us, awaited).is_none() && pauses.admit(now_us, abandoned).is_none());
+        drop(third);
+        let held = pauses.release().await;
+        assert_eq!(Vec::from_iter(held.into_iter().map(|call| pauses.admit(now_us, call).is_some())), [true, false]);
+    }
+}

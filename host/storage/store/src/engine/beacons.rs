@@ -163,3 +163,38 @@ fn decode(bytes: [u8; ENTRY_BYTES]) -> Option<u64> {
     let number = u64::from_le_bytes(*number);
     (encode(number) == bytes).then_some(number)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Opens the file as a new process does. Returns whether the store may lack writes, and closes it if `closes`.
+    fn may_lack_unsynced(path: &Path, closes: bool) -> bool {
+        let beacons = Beacons::open(path).unwrap();
+        beacons.mark_synced(7);
+        if closes {
+            beacons.mark_closed();
+        }
+        beacons.may_lack_unsynced()
+    }
+
+    #[test]
+    fn a_crash_is_remembered_across_a_quick_orderly_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(Beacons::FILE);
+        let answers = [true, false, true, true].map(|closes| may_lack_unsynced(&path, closes));
+        assert_eq!(answers, [false, false, true, true]);
+    }
+
+    /// Later releases must still read these files.
+    #[test]
+    fn the_number_of_entries_tells_how_the_store_was_stopped() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(Beacons::FILE);
+        let answers = [1, 2, 3].map(|entries| {
+            std::fs::write(&path, encode(7).repeat(entries)).unwrap();
+            may_lack_unsynced(&path, false)
+        });
+        assert_eq!(answers, [true, false, true]);
+    }
+}
