@@ -11,7 +11,7 @@ use crate::mocks::inspectors::{FILTER_PLUGIN, REPLACED};
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::world::World;
-use mks_logic::model::id::{NodeId, RegionId};
+use mks_logic::model::id::{Key, NodeId, RegionId};
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
@@ -120,9 +120,14 @@ impl World {
         let sim = &self.sim;
         let may_be_unsynced =
             sim.plan.loses_power() && (sim.plan.weak_percent > 0 || sim.plan.durability == Durability::Os);
+        let has_unsafe_write = |key: &Key| {
+            let is_unsafe = |event: &Event| matches!(event.action, Action::Write(_)) && event.ended.is_none();
+            sim.history.events.iter().any(|event| sim.keys[event.key] == *key && is_unsafe(event))
+        };
         let mut differing =
             copy.iter().chain(&scanned).filter(|entry| !copy.contains(entry) || !scanned.contains(entry));
-        let is_equal = differing.all(|_| sim.excuses(Excuse::Unsynced, may_be_unsynced));
+        let is_equal =
+            differing.all(|(key, _)| sim.excuses(Excuse::Unsynced, may_be_unsynced && has_unsafe_write(key)));
         sim.count_checks(scanned.len());
         self.count_for(filters::NAME);
         if is_equal { Ok(()) } else { Err(format!("a watch has left {copy:?}, but a scan returns {scanned:?}")) }
