@@ -176,8 +176,8 @@ pub enum OpError {
     Overtaken,
     /// The first attempt of a write in a plain keyspace has an id whose time is far from `now_ms`.
     #[error(
-        "the time in the request id is too far from this node's clock, so a retry could undo later writes. Nothing was \
-         written. Create the id just before the write, and correct the client's clock (NTP)"
+        "the time in the request id is too far from this node's clock, so a retry could undo later writes. This \
+         attempt changed nothing. Create the id just before the write, and correct the client's clock (NTP)"
     )]
     ClientClock { now_ms: u64 },
     /// A restore is filling the keyspace, so clients can't use it.

@@ -22,6 +22,8 @@ fn cluster() -> TestCluster {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.state.level = LEVEL;
     cluster.publish_state();
+    // An owner that has just restarted grants no claim.
+    cluster.advance(30_000);
     cluster
 }
 
