@@ -3,6 +3,8 @@
 //! The late answers decide which owners need a hint or a read repair. A write lingers until all owners have answered,
 //! and a read until all owners that it asked have. Lingering operations stay in `Node::ops`, but have their own limits.
 
+pub(crate) mod read_repair;
+
 use crate::model::id::NodeId;
 use crate::model::impossible::impossible;
 use crate::node::shared::context::context;

@@ -4,7 +4,6 @@
 
 mod attempts;
 pub(crate) mod linger;
-pub(crate) mod read_repair;
 pub(crate) mod dedup;
 pub(super) mod plain;
 pub(crate) mod write;

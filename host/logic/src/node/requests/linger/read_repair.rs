@@ -3,7 +3,7 @@
 //! No client waits for a repair, so it needs no fsync. If a power cut loses it, the next read repairs the key again.
 //! Repairs are also skipped if too many are in flight.
 
-use super::linger::Ending;
+use super::Ending;
 use crate::cluster::Keyspace;
 use crate::coordinator::get::Repair;
 use crate::model::id::{Key, NodeId};
