@@ -132,8 +132,9 @@ impl Field {
         self.edit_members(|member| member.forget_removals(stable));
     }
 
+    /// The time of the latest write that has removed or replaced all that this field had before.
     fn removed_at(&self) -> Option<u64> {
-        self.writes.iter().rfind(|(_, content)| *content == Content::Removal).map(|(timestamp, _)| timestamp.time)
+        self.hides(None).map(|timestamp| timestamp.time)
     }
 
     /// Continues `hash` with the place and the time of each field's latest removal, by FNV-1a.
@@ -148,7 +149,8 @@ impl Field {
         feed(hash, &[0xFF])
     }
 
-    /// Keeps only the latest removal of each field, as the first write of `actor`.
+    /// Keeps only the latest removal of each field, as the first write of `actor`. A value counts as the removal of
+    /// those before it.
     pub(crate) fn keep_removals(&mut self, actor: Actor) {
         let removal = self.removed_at().map(|time| (Timestamp { time, actor, counter: 1 }, Content::Removal));
         self.writes = Vec::from_iter(removal);

@@ -181,6 +181,19 @@ fn an_expired_document_keeps_its_removals_and_takes_nothing_else_from_a_renewal(
 }
 
 #[test]
+fn a_renewal_brings_no_value_back_that_the_expired_document_had_replaced() {
+    let mut document = Document::default();
+    apply(&mut document, 1, 1, r#"{"a":"old","b":1}"#);
+    let renewed = document.clone();
+    apply(&mut document, 1, 2, r#"{"a":null}"#);
+    apply(&mut document, 1, 3, r#"{"a":"new"}"#);
+    let mut next = Json::expire(document, 4);
+    apply(&mut next, 3, 5, r#"{"c":1}"#);
+    next.join(renewed);
+    assert_eq!(shown(&next), r#"{"b":1,"c":1}"#);
+}
+
+#[test]
 fn an_overridden_value_leaves_the_state() {
     for patch in [r#"{"a":null}"#, r#"{"a":{}}"#, "replace {}"] {
         let replica = replica(1, &[r#"{"a":"secret"}"#, patch]);

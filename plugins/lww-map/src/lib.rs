@@ -159,7 +159,12 @@ impl Trimming for LwwMap {
 
 impl Removals for LwwMap {
     fn expire(mut state: Map, _: u64) -> Map {
-        state.0.retain(|_, (_, value)| value.is_none());
+        // Each value becomes a tombstone directly below it, which removes only the values that it has replaced.
+        for (written, value) in state.0.values_mut() {
+            if value.take().is_some() {
+                *written = [written[0], 0, 0, 0];
+            }
+        }
         state
     }
 
@@ -180,7 +185,8 @@ mks_guest_sdk::export_trimming!(LwwMap);
 
 #[cfg(test)]
 mod tests {
-    use super::LwwMap;
+    use super::{LwwMap, Map};
+    use mks_guest_sdk::data_type::{Removals as _, State as _};
     use mks_guest_sdk::testing::{Replica, assert_delta_data_type, assert_trimming_and_removals};
 
     #[test]
@@ -215,6 +221,15 @@ mod tests {
         b.apply("remove k").expect("removed");
         b.merge(&a);
         assert_eq!(b.query(""), Ok("{}".into()));
+    }
+
+    #[test]
+    fn a_renewal_brings_no_value_back_that_the_expired_map_had_replaced() {
+        let entry = |key: &str, time, value: &str| (key.to_owned(), ([time, 1, 1, time], Some(value.to_owned())));
+        let mut renewed = Map([entry("a", 1, "old"), entry("b", 2, "kept")].into());
+        renewed.join(LwwMap::expire(Map([entry("a", 3, "new"), entry("b", 2, "kept")].into()), 4));
+        let values: Vec<_> = renewed.0.into_values().map(|(_, value)| value).collect();
+        assert_eq!(values, [None, Some("kept".into())]);
     }
 
     #[test]

@@ -19,7 +19,10 @@ pub enum DataTypeError {
         max: usize,
     },
     /// The operation would make a CRDT value so large that its replicas could not be merged later.
-    #[error("the value would get too large: {reason}. Remove something from it, or use several keys")]
+    #[error(
+        "the value would get too large: {reason}. Remove something from it, or use several keys. Recent removals count \
+         too, for about two hours or until the key is deleted"
+    )]
     Full { reason: String },
     /// The operation would grow a CRDT value whose calls already need much of their time.
     #[error(

@@ -233,9 +233,11 @@ impl TypedWrite<'_> {
         cleared.map(|states| self.without_stable_removals(states)).transpose()
     }
 
-    /// The stable time moves once in an epoch. So only the first write of a key in each epoch pays for this call.
+    /// The stable time moves once in an epoch. So only the first write of a key in each epoch pays for this call, and
+    /// the first one after an expiry.
     fn without_stable_removals(&self, states: Vec<Bytes>) -> Result<Vec<Bytes>, TypeError> {
-        let is_due = self.base.is_first_of_epoch && self.apply.stable > Hlc::ZERO && !states.is_empty();
+        let may_have_stable = self.base.is_first_of_epoch || !self.base.expired.is_empty();
+        let is_due = may_have_stable && self.apply.stable > Hlc::ZERO && !states.is_empty();
         if !is_due || !self.ports.types.keeps_removals(self.plugin) {
             return Ok(states);
         }
