@@ -108,6 +108,8 @@ pub struct KeyRestore {
     /// an interrupted attempt, stays before the last write of the repeat.
     leading_after: Option<Hlc>,
     reads_back: bool,
+    /// Whether an undo writes values that the key already has. Another region may have deleted or replaced them.
+    writes_unchanged: bool,
     /// The latest timestamp that the first read has found.
     last_seen: Option<Hlc>,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
@@ -176,6 +178,7 @@ impl KeyRestore {
             leading_after: (writes.may_lose() && !(is_undo && only_missing))
                 .then(|| state.closed().clock.max(earliest)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
+            writes_unchanged: !only_missing && state.regions.exist() && !keyspace.is_linearizable(),
             last_seen: None,
             context: None,
             dots: writes
@@ -367,7 +370,7 @@ impl KeyRestore {
             RestoreMode::Missing if is_own && !is_joined || present.is_interrupted => Restored::Written,
             RestoreMode::Missing => Restored::Kept,
         };
-        is_own || matches!(self.outcome, Restored::Written | Restored::Replaced)
+        is_own || self.writes_unchanged || matches!(self.outcome, Restored::Written | Restored::Replaced)
     }
 
     /// Whether an earlier attempt may have written `present`. The key may then lack siblings, or be on too few owners.

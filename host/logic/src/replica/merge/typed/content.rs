@@ -114,16 +114,31 @@ impl TypedWrite<'_> {
             ApplyAction::Fill(state) if states.is_empty() => self.fill(self.validated(state)?),
             // A retry replicates the key's current state, and the value has since been deleted or has expired.
             ApplyAction::Rewrite(_) | ApplyAction::Touch if states.is_empty() => self.absent(&self.inputs()?, *lineage),
+            ApplyAction::Fill(state) if !self.job.write.restores => self.import_again(self.validated(state)?),
             ApplyAction::Rewrite(_) | ApplyAction::Fill(_) => self.repeat(*expires_ms),
             ApplyAction::Touch => self.repeat(self.job.write.version.expires_ms),
         }
     }
 
-    /// Whether the key may hold an earlier import of `state`. That has other bytes, so only its value can tell.
+    /// Whether the key has the value of `state`. An import that was restated has other bytes, so only a view can tell.
     pub(super) fn has_value_of(&self, state: &Bytes) -> bool {
+        let Ok(states) = self.trimmed(&self.base.states) else { return false };
+        if !self.keeps_removals() {
+            return self.apply.keeps_removals && self.join(&states).is_ok_and(|joined| joined == state);
+        }
         let view = |states: &[Bytes]| self.ports.types.view(self.plugin, states, &Bytes::new()).ok();
-        let current = || view(&self.trimmed(&self.base.states).ok()?);
-        self.keeps_removals() && current().is_some_and(|value| view(core::slice::from_ref(state)) == Some(value))
+        view(&states).is_some_and(|value| view(core::slice::from_ref(state)) == Some(value))
+    }
+
+    /// Writes the value that the key already has, so that it survives an earlier delete that is still on its way.
+    fn import_again(&self, state: Bytes) -> Result<NewContent, TypeError> {
+        let CurrentValue { lineage, expires_ms, .. } = self.base;
+        let content = match self.cleared()? {
+            Some(cleared) => self.restated(&state, cleared, self.base.cleared_lineage())?,
+            None if self.keeps_removals() && self.trims() => self.restated(&state, self.inputs()?, lineage)?,
+            None => NewContent::state(self.join(&self.inputs()?)?, lineage, expires_ms),
+        };
+        Ok(NewContent { expires_ms, ..content })
     }
 
     fn operate(&self, operation: &Bytes, collector: &mut ShadowCollector<'_>) -> Result<NewContent, TypeError> {
