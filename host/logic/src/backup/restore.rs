@@ -112,6 +112,8 @@ pub struct KeyRestore {
     writes_unchanged: bool,
     /// The latest timestamp that the first read has found.
     last_seen: Option<Hlc>,
+    /// Whether the node has refused that timestamp, because it is ahead of its clock.
+    is_ahead_of_clock: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
     /// Set if the values become siblings.
@@ -180,6 +182,7 @@ impl KeyRestore {
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             writes_unchanged: !only_missing && state.regions.exist() && !keyspace.is_linearizable(),
             last_seen: None,
+            is_ahead_of_clock: false,
             context: None,
             dots: writes
                 .has_siblings()
@@ -229,6 +232,7 @@ impl KeyRestore {
         let backdated_after = self.backdated_after.or(leading_after);
         // A retry of the last write must stay above the leading ones.
         let last_seen = self.last_seen.max(self.leading_after.map(|after| Hlc(after.0 + index as u64)));
+        let last_seen = last_seen.filter(|_| !self.is_ahead_of_clock);
         let request = Request { expires_ms, context, condition, backdated_after, last_seen, ..request(operation) };
         if self.writes.kind.joins_states() && self.attempt.undo.is_some() {
             // A second replacement, or one that is still on its way, would remove the operations after the first.
@@ -314,11 +318,18 @@ impl KeyRestore {
     }
 
     /// Takes the error [`OpError::Overtaken`] of [`Self::request`]: a client may have written the key since the read.
-    /// Returns `None` if the keyspace is not plain, so that the error has another cause.
+    /// Returns `None` if the error may have another cause.
     #[must_use]
     pub fn overtaken(self) -> Option<Progress> {
         let is_plain = self.writes.may_lose() || self.writes.kind == KeyspaceKind::LastWriteWins;
-        is_plain.then_some(Progress::Done(Restored::Kept))
+        (is_plain && !self.is_ahead_of_clock).then_some(Progress::Done(Restored::Kept))
+    }
+
+    /// Takes the error [`OpError::ClientClock`] of [`Self::request`]: the key may be from a time at which clocks were
+    /// ahead. The caller sends the next request with a new id. Returns `None` if that can't help.
+    #[must_use]
+    pub fn clock_refused(self) -> Option<Progress> {
+        (!self.is_ahead_of_clock).then_some(Progress::Pending(Self { is_ahead_of_clock: true, ..self }))
     }
 
     fn take_read(&mut self, answer: Answer) -> CurrentValues {

@@ -162,6 +162,7 @@ async fn finish(
                 restore.condition_failed(&handle.state.load())
             }
             Err(fault) if fault.reason == Reason::OutcomeUnknown => restore.overtaken().ok_or(fault)?,
+            Err(fault) if fault.reason == Reason::ClientClock => restore.clock_refused().ok_or(fault)?,
             Err(fault) => return Err(fault),
         };
     }

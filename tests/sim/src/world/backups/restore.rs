@@ -19,7 +19,7 @@ use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Version, value_digest};
 use mks_logic::port::Durability;
-use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::request::{Origin, Request};
@@ -296,8 +296,9 @@ impl Restore {
                 }
             }
             progress = match self.send(node, request, interrupt_percent)? {
-                Some(answer) => restore.answered(answer),
-                None => restore.condition_failed(&self.target.world.sim.machine(node).state),
+                Ok(answer) => restore.answered(answer),
+                Err(error @ OpError::ClientClock { .. }) => restore.clock_refused().ok_or(error.to_string())?,
+                Err(_) => restore.condition_failed(&self.target.world.sim.machine(node).state),
             };
         }
     }
@@ -313,9 +314,9 @@ impl Restore {
         Ok(())
     }
 
-    /// Sends one request of a key's restore, and repeats it a few times with the same request id. Returns `None` if
-    /// its condition does not hold.
-    fn send(&mut self, node: NodeId, mut request: Request, interrupt_percent: u64) -> Result<Option<Answer>, String> {
+    /// Sends one request of a key's restore, and repeats it a few times with the same request id. Returns an answer,
+    /// or a refusal that the restore handles itself.
+    fn send(&mut self, node: NodeId, mut request: Request, interrupt_percent: u64) -> Result<Reply, String> {
         let target = &mut self.target;
         let is_write = !request.operation.reads();
         request.request_id = request.request_id.or_else(|| is_write.then(|| target.request_id(node)));
@@ -332,8 +333,11 @@ impl Restore {
                 self.awaits_removed_member |= silent.iter().any(|node| !members.contains_key(node));
             }
             match reply {
-                Some(Ok(answer)) if !is_interrupted => return Ok(Some(answer)),
-                Some(Err(OpError::ConditionFailed { .. })) if !is_interrupted => return Ok(None),
+                Some(reply @ (Ok(_) | Err(OpError::ConditionFailed { .. } | OpError::ClientClock { .. })))
+                    if !is_interrupted =>
+                {
+                    return Ok(reply);
+                }
                 Some(Err(_)) if !is_interrupted && target.rng.chance(70) => request.retried = is_write,
                 reply => return Err(format!("{reply:?}")),
             }
