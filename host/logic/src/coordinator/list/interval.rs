@@ -146,7 +146,9 @@ impl ListOp {
     ) -> Result<Vec<Version>, OpError> {
         let policy = self.policy;
         if policy.kind.has_data_type() {
-            return Ok(lineage::living_states(record.versions(), wall_ms));
+            let states = lineage::living_states(record.versions(), wall_ms);
+            let expires_ms = lineage::expires_ms(states.iter());
+            return Ok(states.into_iter().map(|state| Version { expires_ms, ..state }).collect());
         }
         if self.listing.show == Show::Deletable {
             let values = Survivors::of(record.versions().to_vec()).values;
