@@ -1,6 +1,7 @@
 //! Writes of a key that has forgotten most of its history, from clients with wrong clocks and odd request ids.
 
 use super::cluster;
+use futures_util::future::join_all;
 use mks_client::{Channel, Retry, key};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{BatchItem, BatchRequest, WriteOptions, batch_result};
@@ -20,18 +21,24 @@ fn put(cluster: &Cluster, query: &str) -> Output {
     curl(&["-X", "PUT", "--data", "mine", &url])
 }
 
-/// Writes the key more often than it can remember, in one batch with this id.
+/// Writes the key more often than it can remember, with ids that have the time of `id`. The items of one batch take
+/// turns, so many small batches are faster.
 async fn overflow(cluster: &Cluster, id: &str) {
     let put = BatchItem { key: Some(key("strict", "hot")), value: Some("other".into()), ..BatchItem::default() };
-    let request_id = u128::from_str_radix(id, 16).unwrap().to_be_bytes().to_vec().into();
-    let options = Some(WriteOptions { request_id, deadline_ms: Some(30_000), ..WriteOptions::default() });
-    let request = BatchRequest { items: vec![put; 600], options };
-    let send = |mut kv: KvClient<Channel>| {
-        let request = request.clone();
-        async move { kv.batch(request).await }
+    let (id, client) = (u128::from_str_radix(id, 16).unwrap(), cluster.node(1).client());
+    let write = async |number: u128| {
+        let request_id = (id ^ number << 32).to_be_bytes().to_vec().into();
+        let options = Some(WriteOptions { request_id, deadline_ms: Some(30_000), ..WriteOptions::default() });
+        let request = BatchRequest { items: vec![put.clone(); 10], options };
+        let send = |mut kv: KvClient<Channel>| {
+            let request = request.clone();
+            async move { kv.batch(request).await }
+        };
+        client.kv(Retry::Write, Some(DEADLINE), send).await.unwrap().results
     };
-    let results = cluster.node(1).client().kv(Retry::Write, Some(DEADLINE), send).await.unwrap().results;
-    assert!(results.iter().all(|item| matches!(item.result, Some(batch_result::Result::Written(_)))), "{results:?}");
+    for item in join_all((1..=60).map(write)).await.into_iter().flatten() {
+        assert!(matches!(item.result, Some(batch_result::Result::Written(_))), "{item:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
