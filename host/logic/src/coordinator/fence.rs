@@ -7,6 +7,8 @@
 //!   that has followed another attempt.
 //! - A retry would also lose against a write that came between the fence and the first attempt. So it reads the key
 //!   first, and gives up if it finds another value above the fence.
+//! - The first attempt may still lie on a minority, above its acknowledged retry. So the version of a retry records its
+//!   own time, and the retries of other writes give up if their fence is earlier.
 //!
 //! A wrong clock of a client can make a write fail, but can't make it take effect twice.
 //! `docs/design/retries.md` has the reasons.
@@ -81,7 +83,7 @@ pub enum RetryStep {
     /// request.
     Write { after: Hlc, expires_ms: Option<u64> },
     /// It touches `original`, with the timestamp directly above `after`.
-    Touch { original: Version, after: Hlc, expires_ms: Option<u64> },
+    Touch { original: Version, after: Hlc },
     /// It is a touch, and the key is absent.
     Absent,
     /// It changes nothing, because another write may have followed an earlier attempt.
@@ -95,29 +97,47 @@ pub struct FencedRead {
     wall_ms: u64,
     /// The latest value or tombstone. It may have expired.
     newest: Option<Version>,
-    /// The latest timestamp, also of the writes that a resolver has dropped.
-    latest: Hlc,
+    /// The highest timestamp that an attempt of a stored value or tombstone may have.
+    until: Hlc,
     has_living_value: bool,
-    /// Under erasing deletes: whether a delete or an expiry since the fence would remove a put at the fence.
-    erases_at_fence: bool,
+    /// `None` unless the keyspace's deletes erase.
+    erased: Option<Erased>,
+}
+
+/// What a record tells a retry about the writes that erasing deletes and the resolver have removed.
+#[derive(Clone, Copy, Debug)]
+struct Erased {
+    /// Whether any write may be above the fence.
+    is_written_since: bool,
+    /// Whether a value has expired since the fence. It would take a put at the fence along.
+    has_just_expired: bool,
+    has_values: bool,
+    /// The timestamp of the latest delete.
+    deleted: Hlc,
 }
 
 impl FencedRead {
     /// `stored` must be ordered by dot. `erases` is whether the keyspace's deletes erase.
     #[must_use]
     pub fn new(mut stored: Vec<Version>, erases: bool, fence: Hlc, wall_ms: u64) -> Self {
-        let latest = stored.iter().map(|version| version.written).max().unwrap_or_default();
-        let mut erases_at_fence = false;
+        let mut erased = None;
         if erases {
+            let is_written_since = stored.iter().any(|version| version.written_until() > fence);
             let survivors = Survivors::of(stored);
             let has_just_expired = |value: &Version| value.is_expired(wall_ms) && !value.is_expired(fence.ms());
-            erases_at_fence = survivors.marker.cutoff > fence.next() || survivors.values.iter().any(has_just_expired);
+            erased = Some(Erased {
+                is_written_since,
+                has_just_expired: survivors.values.iter().any(has_just_expired),
+                has_values: !survivors.values.is_empty(),
+                deleted: survivors.marker.cutoff.previous(),
+            });
             stored = survivors.into_versions();
             stored.retain(|version| !Version::is_marker(version.dot));
         }
         let has_living_value = stored.iter().any(|version| !version.is_absent(wall_ms));
+        let until = stored.iter().map(Version::written_until).max().unwrap_or_default();
         let newest = stored.into_iter().max_by_key(|version| (version.timestamp(), version.dot));
-        Self { fence, wall_ms, newest, latest, has_living_value, erases_at_fence }
+        Self { fence, wall_ms, newest, until, has_living_value, erased }
     }
 
     /// Decides what a retry does. `own_expiries` are the expiry times that an earlier attempt may have written.
@@ -127,28 +147,36 @@ impl FencedRead {
     pub fn decide(self, intent: Intent<'_>, own_expiries: &RangeInclusive<u64>) -> RetryStep {
         match intent {
             Intent::Put { value, keeps_ttl } => self.put(value, keeps_ttl, own_expiries),
-            Intent::Delete if self.latest <= self.fence => RetryStep::Write { after: self.fence, expires_ms: None },
-            Intent::Delete if self.has_living_value => RetryStep::GiveUp,
-            Intent::Delete => RetryStep::Write { after: self.latest.previous(), expires_ms: None },
+            Intent::Delete => self.delete(),
             Intent::Touch => self.touch(own_expiries),
         }
     }
 
+    fn delete(self) -> RetryStep {
+        let is_written_since = self.erased.map_or(self.until > self.fence, |erased| erased.is_written_since);
+        // Another owner may hold a put that has lost against an expired value, and only a later delete removes that.
+        if is_written_since && self.erased.map_or(self.has_living_value, |erased| erased.has_values) {
+            return RetryStep::GiveUp;
+        }
+        let ended = self.newest.map(|newest| newest.written).max(self.erased.map(|erased| erased.deleted));
+        RetryStep::Write { after: self.fence.max(ended.unwrap_or_default().previous()), expires_ms: None }
+    }
+
     fn put(self, value: &Bytes, keeps_ttl: bool, own_expiries: &RangeInclusive<u64>) -> RetryStep {
         match self.newest {
-            Some(newest) if last_change(&newest) > self.fence => {
-                let is_same = newest.value.as_ref() == Some(value)
-                    && (keeps_ttl || own_expiries.contains(&newest.expires_ms))
-                    && newest.written > self.fence;
+            Some(newest) if last_change(&newest).max(self.until) > self.fence => {
+                let is_same = newest.value.as_ref() == Some(value) && newest.written > self.fence;
                 // The retry has the lowest rank, so it needs the next timestamp to win all that `newest` has won.
                 let after = if newest.is_backdated() { newest.written.previous() } else { newest.written };
-                if is_same {
-                    RetryStep::Write { after, expires_ms: Some(newest.expires_ms) }
+                if is_same && (keeps_ttl || may_be_own(&newest, own_expiries, self.wall_ms)) {
+                    RetryStep::Write { after, expires_ms: keeps_ttl.then_some(newest.expires_ms) }
                 } else {
                     RetryStep::GiveUp
                 }
             }
-            _ if self.erases_at_fence => RetryStep::GiveUp,
+            _ if self.erased.is_some_and(|erased| erased.is_written_since || erased.has_just_expired) => {
+                RetryStep::GiveUp
+            }
             older => {
                 let kept = older.filter(|older| keeps_ttl && !older.is_absent(self.wall_ms));
                 RetryStep::Write { after: self.fence, expires_ms: kept.map(|kept| kept.expires_ms) }
@@ -162,17 +190,26 @@ impl FencedRead {
         if changed <= self.fence && original.is_absent(self.wall_ms) {
             RetryStep::Absent
         } else if changed <= self.fence {
-            RetryStep::Touch { original, after: self.fence, expires_ms: None }
-        } else if original.is_touched() && own_expiries.contains(&original.expires_ms) {
-            RetryStep::Touch { after: changed.previous(), expires_ms: Some(original.expires_ms), original }
+            RetryStep::Touch { original, after: self.fence }
+        } else if original.is_touched() && may_be_own(&original, own_expiries, self.wall_ms) {
+            let after = if own_expiries.start() == own_expiries.end() { changed.previous() } else { changed };
+            RetryStep::Touch { original, after }
         } else {
             RetryStep::GiveUp
         }
     }
 }
 
+/// Whether an earlier attempt may have given `version` its expiry.
+///
+/// An earlier write with the same TTL looks alike. So a retry counts the TTL again, which it can't do after the expiry.
+fn may_be_own(version: &Version, own_expiries: &RangeInclusive<u64>, wall_ms: u64) -> bool {
+    let is_exact = own_expiries.start() == own_expiries.end();
+    own_expiries.contains(&version.expires_ms) && (is_exact || !version.is_expired(wall_ms))
+}
+
 fn last_change(version: &Version) -> Hlc {
-    version.written.max(version.touched_at().unwrap_or_default())
+    version.written_until().max(version.touched_at().unwrap_or_default())
 }
 
 #[cfg(test)]

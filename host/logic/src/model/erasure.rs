@@ -34,7 +34,7 @@ impl Marker {
         let wall = if lineage.expired_by == Hlc::ZERO { written } else { lineage.expired_by.min(written) };
         let carried = Some(KnownDelete::of(version)).filter(|delete| delete.erases).unwrap_or_default().at;
         let cutoff = if is_erasing_delete(version) { written.next() } else { carried };
-        Self { latest: written, wall_ms: wall.ms(), cutoff, epoch }
+        Self { latest: version.written_until(), wall_ms: wall.ms(), cutoff, epoch }
     }
 
     fn of_all(versions: &[Version]) -> Self {
@@ -59,7 +59,7 @@ impl Marker {
 
     fn has_expired(self, value: &Version) -> bool {
         // A stored value that has come without its marker lacks its wall clock. Its timestamp must not stand in.
-        let knows_wall = value.written < self.latest || value.lineage.expired_by != Hlc::ZERO;
+        let knows_wall = value.written_until() < self.latest || value.lineage.expired_by != Hlc::ZERO;
         knows_wall && value.is_expired(self.wall_ms)
     }
 }

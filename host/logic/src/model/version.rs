@@ -104,6 +104,10 @@ impl Version {
     /// The dot of a [repeated delete](super::erasure::KnownDelete::old_tombstone), without its counter.
     pub(super) const REPEATED_DELETE_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(3), counter: 0 };
 
+    /// Marks the incarnation in the dot of a [retried](Self::retried) version. The other bits are a Unix time in
+    /// milliseconds.
+    const RETRIED_BIT: u64 = 1 << 61;
+
     /// Marks the incarnation in the dot of a touched version. The other bits are the timestamp of the touch.
     const TOUCHED_BIT: u64 = 1 << 63;
     /// Marks the counter in the dot of a touched version whose epoch is not later than that of its read.
@@ -177,6 +181,25 @@ impl Version {
         Self { dot: Self::BACKDATED_DOT, written: after.next(), ..self }.with_hashed_counter(key)
     }
 
+    /// Returns this [backdated](Self::backdated) version of `key` as that of a retry. Another attempt of its write may
+    /// lie on a minority of the owners, with a timestamp up to the Unix time `until_ms`.
+    #[must_use]
+    pub fn retried(self, key: &Key, until_ms: u64) -> Self {
+        let dot = Dot { incarnation: Incarnation(Self::RETRIED_BIT | until_ms), ..self.dot };
+        Self { dot, ..self }.with_hashed_counter(key)
+    }
+
+    fn retried_until(&self) -> Option<Hlc> {
+        let Dot { node, incarnation: Incarnation(bits), .. } = self.dot;
+        (node == NodeId(0) && bits / Self::RETRIED_BIT == 1).then(|| Hlc::from_ms(bits % Self::RETRIED_BIT))
+    }
+
+    /// The highest timestamp that any attempt of this write may have.
+    #[must_use]
+    pub fn written_until(&self) -> Hlc {
+        self.written.max(self.retried_until().unwrap_or_default())
+    }
+
     /// Returns this version of `key` with the dot of a touch at the timestamp `at`.
     ///
     /// It keeps its [`Self::timestamp`], so it wins and loses against the same writes as before. Last-write-wins breaks
@@ -230,7 +253,7 @@ impl Version {
     /// Whether this is a result of [`Self::backdated`].
     #[must_use]
     pub fn is_backdated(&self) -> bool {
-        Dot { counter: 0, ..self.dot } == Self::BACKDATED_DOT
+        Dot { counter: 0, ..self.dot } == Self::BACKDATED_DOT || self.retried_until().is_some()
     }
 
     /// Whether a version with this dot is a marker of [erasing deletes](super::erasure), which no client has written.

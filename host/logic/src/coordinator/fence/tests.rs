@@ -51,16 +51,16 @@ fn a_retry_gives_up_if_the_key_has_changed_since_its_fence() {
 #[test]
 fn repeated_retries_that_find_their_own_value_do_not_climb() {
     let first = at(150, Some("own"));
-    assert_eq!(decide(vec![first.clone()], PUT), writes_after(first.written, Some(0)));
+    assert_eq!(decide(vec![first.clone()], PUT), writes_after(first.written, None));
     let second = first.clone().backdated(&key("k"), first.written);
-    assert_eq!(decide(vec![second], PUT), writes_after(first.written, Some(0)));
+    assert_eq!(decide(vec![second], PUT), writes_after(first.written, None));
     assert_eq!(decide(vec![at(150, None)], Intent::Delete), writes_after(first.written.previous(), None));
 }
 
 #[test]
 fn a_retried_touch_changes_only_a_value_from_before_its_fence() {
     let original = at(90, Some("old"));
-    let step = RetryStep::Touch { original: original.clone(), after: FENCE, expires_ms: None };
+    let step = RetryStep::Touch { original: original.clone(), after: FENCE };
     assert_eq!(decide(vec![original.clone()], Intent::Touch), step);
     let by_another = Version { expires_ms: 900, ..original }.touched(&key("k"), Hlc::from_ms(150));
     assert_eq!(decide(vec![by_another], Intent::Touch), RetryStep::GiveUp);
@@ -74,4 +74,33 @@ fn under_erasing_deletes_a_retry_gives_up_if_its_put_would_be_removed_at_once() 
     let expired = |expires_ms| Version { expires_ms, ..at(50, Some("old")) };
     assert_eq!([decide(delete(150)), decide(expired(150))], [RetryStep::GiveUp, RetryStep::GiveUp]);
     assert_eq!([decide(delete(100)), decide(expired(90))], [writes_after(FENCE, None), writes_after(FENCE, None)]);
+}
+
+#[test]
+fn a_retry_gives_up_if_an_attempt_of_the_previous_write_may_be_above_its_fence() {
+    let retried = |value, until_ms| {
+        let version = Version { lineage: erasure::lineage_of_write(until_ms, Hlc::ZERO), ..at(0, value) };
+        version.backdated(&key("k"), Hlc::from_ms(50)).retried(&key("k"), until_ms)
+    };
+    for (erases, value) in [(false, Some("other")), (false, None), (true, Some("other")), (true, None)] {
+        let decide = |until_ms, intent| {
+            let mut stored = vec![retried(value, until_ms)];
+            if erases {
+                stored = Survivors::of(stored).into_versions();
+            }
+            FencedRead::new(stored, erases, FENCE, NOW_MS).decide(intent, &(0..=0))
+        };
+        assert_eq!([decide(100, PUT), decide(101, PUT)], [writes_after(FENCE, None), RetryStep::GiveUp]);
+        let of_delete = if value.is_some() { RetryStep::GiveUp } else { writes_after(FENCE, None) };
+        assert_eq!(decide(101, Intent::Delete), of_delete);
+    }
+}
+
+#[test]
+fn a_retry_counts_its_ttl_again_unless_the_equal_value_has_expired() {
+    let decide = |expires_ms| {
+        let stored = vec![Version { expires_ms, ..at(150, Some("own")) }];
+        FencedRead::new(stored, false, FENCE, NOW_MS).decide(PUT, &(160..=260))
+    };
+    assert_eq!([decide(210), decide(190)], [writes_after(Hlc::from_ms(150), None), RetryStep::GiveUp]);
 }

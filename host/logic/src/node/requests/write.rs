@@ -195,7 +195,7 @@ impl Node {
                 let at = after.map_or_else(|| self.timestamp(step.now, above), Hlc::next);
                 op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
             }
-            (None, Some(after)) => self.backdate(&mut op, after)?,
+            (None, Some(after)) => self.backdate(&mut op, after, request.turn, now)?,
             (None, None) => {}
         }
         op.apply = apply.map(|apply| Apply { until: Some(deadline), validator: validator.map(Box::new), ..apply });
@@ -290,11 +290,15 @@ impl Node {
     ///
     /// # Errors
     /// [`OpError::ConditionFailed`] if tombstone GC may have purged a later delete of the key.
-    fn backdate(&self, op: &mut WriteOp, after: Hlc) -> Result<(), OpError> {
+    fn backdate(&self, op: &mut WriteOp, after: Hlc, turn: Turn, now: CheckedTime) -> Result<(), OpError> {
         if after < self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&op.write.key).1) {
             return Err(OpError::ConditionFailed { current: None });
         }
-        op.resume(op.write.version.clone().backdated(&op.write.key, after), true);
+        let mut version = op.write.version.clone().backdated(&op.write.key, after);
+        if matches!(turn, Turn::Retry { .. }) {
+            version = version.retried(&op.write.key, now.unix_ms().max(self.clock.latest().ms() + 1));
+        }
+        op.resume(version, true);
         Ok(())
     }
 

@@ -106,6 +106,18 @@ fn the_node_of_a_first_attempt_finishes_it_at_once_with_any_id_and_in_a_later_ep
 }
 
 #[test]
+fn no_write_is_acknowledged_below_a_first_attempt_that_its_retry_has_not_seen() {
+    let (mut cluster, first) = first_attempt(0);
+    cluster.cut_after = 0;
+    wait_for(&mut cluster, 1, Request { deadline_ms: Some(100), ..first.clone() }).0.unwrap_err();
+    cluster.cut_after = usize::MAX;
+    cluster.feed(NodeId(2), Input::Link { peer: NodeId(1), up: false });
+    wait_for(&mut cluster, 2, retry_of(&first)).0.unwrap();
+    let second = Request { request_id: Some(uuid_v7(cluster.now.wall_ms, 8)), ..put("second") };
+    assert_eq!(wait_for(&mut cluster, 2, retry_of(&second)).0, Err(OpError::Overtaken));
+}
+
+#[test]
 fn a_retry_overwrites_what_its_client_has_seen() {
     let (mut cluster, first) = first_attempt(0);
     let Ok(Answer::Written { written, .. }) = cluster.run(1, put("earlier")) else { panic!("the put fails") };

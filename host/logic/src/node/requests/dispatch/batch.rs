@@ -5,11 +5,9 @@
 
 use super::Verdicts;
 use crate::coordinator::batch::BatchOp;
-use crate::coordinator::fence::Beginning;
 use crate::coordinator::retry::item_id;
 use crate::model::id::Key;
 use crate::model::kind::KeyspaceKind;
-use crate::model::time::Hlc;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::Reply;
 use crate::protocol::message::Tag;
@@ -40,14 +38,6 @@ fn request_of_item(batch: &Request, Item { key, value, context, expires_ms, cond
     }
 }
 
-/// Gives a write a fence above that of `earlier` retried writes of its key, which it must not take for those of others.
-fn raise_fence(request: &mut Request, earlier: u64) {
-    let last_seen = Some(request.last_seen.unwrap_or_default());
-    if let Some(beginning) = request.request_id.and_then(|id| Beginning::of(id, last_seen, 0)) {
-        request.last_seen = Some(Hlc(beginning.fence.0.saturating_add(earlier)));
-    }
-}
-
 impl Node {
     /// Starts the items of a batch, and collects their replies. An item that its validator has not accepted fails
     /// alone.
@@ -62,8 +52,7 @@ impl Node {
         let deadline_ms = Some((deadline.saturating_sub(step.now.mono_us) / 1_000).max(1));
         let mut op = BatchOp::new(items.len(), batch.request_id);
         let mut refused = Vec::new();
-        // For each key: its latest item so far, and the number of its items.
-        let mut keys: BTreeMap<&Key, (u32, u64)> = BTreeMap::new();
+        let mut latest_items: BTreeMap<&Key, u32> = BTreeMap::new();
         for (item, at) in items.iter().zip(0..) {
             let mut request = Request { deadline_ms, ..request_of_item(batch, item.clone(), at) };
             match verdicts.remove(&at).transpose() {
@@ -73,16 +62,17 @@ impl Node {
                     continue;
                 }
             }
-            let (latest, count) = keys.entry(&item.key).or_insert((at, 0));
-            let (previous, earlier) = (core::mem::replace(latest, at), *count);
-            *count += 1;
-            if earlier == 0 {
+            let Some(previous) = latest_items.insert(&item.key, at) else {
                 op.add(at, request);
-            } else if self.view.keyspace(item.key.keyspace).is_ok_and(|k| k.kind() == KeyspaceKind::LastWriteWins) {
+                continue;
+            };
+            if self.view.keyspace(item.key.keyspace).is_ok_and(|k| k.kind() == KeyspaceKind::LastWriteWins) {
                 op.add_instead_of(previous, at, request);
             } else {
+                // As a retry, the item would take the one before it for another client's write. So all its attempts
+                // claim it, and the first one to get here has a new timestamp.
                 if self.has_fence(step, &request) {
-                    raise_fence(&mut request, earlier);
+                    (request.retried, request.may_be_first) = (true, true);
                 }
                 op.add_after(previous, at, request);
             }

@@ -58,9 +58,9 @@ impl Node {
         let read = FencedRead::new(stored, keyspace.kind() == KeyspaceKind::ErasingResolver, fence, now.unix_ms());
         let (update, after, expires_ms) = match read.decide(intent, &own_expiries) {
             RetryStep::Write { after, expires_ms } => (value.map_or(Update::Delete, Update::Put), after, expires_ms),
-            RetryStep::Touch { original, after, expires_ms } => {
+            RetryStep::Touch { original, after } => {
                 self.check_touch(&request, key)?;
-                (Update::Touch(original), after, expires_ms)
+                (Update::Touch(original), after, None)
             }
             RetryStep::Absent => {
                 self.reply(step, waiter, Ok(Answer::Found { versions: Vec::new(), context: None, latest }));

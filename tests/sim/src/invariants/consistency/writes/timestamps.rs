@@ -88,11 +88,10 @@ impl Invariant for Timestamps {
             // Only its coordinator's region orders a write for all regions.
             let orders = |home: RegionId| sim.binds(home, event.home) && [event.home, ALL_REGIONS].contains(&home);
             let binding = by_home.iter().filter(|(home, _)| orders(**home));
-            // The retry of a delete that finds a tombstone stores that again, which orders it just as well.
-            let is_retry = replied.pending.is_some_and(|sent| sent.request.retried || sent.sent_us > event.began);
             let last_item = replied.parts.iter().rfind(|(_, other, _)| other == key).map_or(*at, |(last, ..)| *last);
-            let may_repeat = is_retry && sim.history.events[last_item].action == Action::Write(None);
-            let is_behind = |above: &Hlc| above > written || above == written && !may_repeat;
+            let is_delete = sim.history.events[last_item].action == Action::Write(None);
+            // A retry or a late first attempt of a delete stores a tombstone again, which orders it just as well.
+            let is_behind = |above: &Hlc| above > written || above == written && !is_delete;
             if let Some((_, above)) = binding.filter_map(|(_, acked)| before(acked)).find(|(_, above)| is_behind(above))
             {
                 let key = &sim.keys[*key];
