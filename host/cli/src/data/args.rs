@@ -151,7 +151,11 @@ impl WriteArgs {
             Some(id) if self.retried || made_ms(id).is_some() => true,
             Some(_) => client.list_keyspaces().await?.into_iter().filter_map(|listed| listed.keyspace).any(is_causal),
         };
-        Ok(WriteOptions { retried, may_be_first: retried && !self.retried, ..self.options(ttl, context) })
+        Ok(WriteOptions {
+            retried,
+            may_be_first: self.request_id.is_some() && !self.retried,
+            ..self.options(ttl, context)
+        })
     }
 
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {

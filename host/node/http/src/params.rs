@@ -128,7 +128,7 @@ impl Params {
         let request_id = self.request_id()?;
         // A proxy or a job queue repeats a request unchanged. So a UUIDv7 counts as a retry, unless the caller knows.
         let is_timed = request_id[..].try_into().is_ok_and(|id| made_ms(u128::from_be_bytes(id)).is_some());
-        let may_be_retry = is_timed && !self.has_value("retried");
+        let may_be_first = !request_id.is_empty() && !self.has_value("retried");
         Ok(WriteOptions {
             w: self.number("w")?,
             durability: self.durability()?.into(),
@@ -138,12 +138,12 @@ impl Params {
             request_id,
             context,
             sloppy: self.flag("sloppy")?,
-            retried: self.flag("retried")? || may_be_retry,
+            retried: self.flag("retried")? || may_be_first && is_timed,
             session: Bytes::new(),
             region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
             required_level: 0,
-            may_be_first: may_be_retry,
+            may_be_first,
             last_seen: None,
         })
     }

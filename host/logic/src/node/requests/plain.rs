@@ -41,7 +41,9 @@ pub(crate) struct HeldWrite {
     /// The turn of this attempt if it wins the claim. `None` for a retry.
     as_first: Option<Turn>,
     unanswered: Nodes,
-    /// The majority of the owners. Zero if the attempt claims nothing.
+    /// Owners get the claim from this time on, when the id is no longer ahead of the clock.
+    claims_at: MonoUs,
+    /// The grants that win the claim. Zero if the attempt claims nothing.
     needed: usize,
     answers: usize,
     grants: usize,
@@ -100,7 +102,7 @@ impl Node {
         request.turn = match (self.turn_by_own_attempt(id, &request, beginning), beginning) {
             (Some(turn), _) => turn,
             _ if !has_level => Turn::Free,
-            (None, None) if !request.retried => Turn::Free,
+            (None, None) if !request.retried && !request.may_be_first => Turn::Free,
             (None, None) if !is_first || is_outdated(id, now_ms) => return Err(OpError::Overtaken),
             (None, Some(beginning)) if !self.can_have_begun(beginning, now_ms) => {
                 return Err(if is_first { OpError::ClientClock { now_ms } } else { OpError::Overtaken });
@@ -153,10 +155,15 @@ impl Node {
     ) -> Result<(), OpError> {
         let key = request.operation.key().cloned().ok_or(OpError::NoOwner)?;
         let may_be_first = !request.retried || request.may_be_first;
+        let ahead_ms = beginning.map_or(0, |beginning| beginning.made_ms.saturating_sub(now_ms + PROMPT_MS));
+        let claims_at = step.now.mono_us + ahead_ms * 1_000;
+        if may_be_first && ahead_ms > 0 && claims_at >= deadline {
+            return Err(OpError::ClientClock { now_ms });
+        }
         let as_first = match beginning {
             None => Some(Turn::Free),
             Some(beginning) if may_be_first && now_ms <= beginning.latest_ms() => {
-                Some(Turn::First { above: beginning.fence, until_ms: now_ms + RUN_MS })
+                Some(Turn::First { above: beginning.fence, until_ms: now_ms + ahead_ms + RUN_MS })
             }
             Some(_) => None,
         };
@@ -164,16 +171,25 @@ impl Node {
         // Only a retry can follow an attempt that has claimed nothing.
         let prompt = beginning.filter(|_| !may_be_first).map_or(0, |beginning| quiet_in_ms(beginning.made_ms));
         let is_long_over = beginning.is_some_and(|beginning| quiet_in_ms(beginning.latest_ms()) == 0);
-        let owners = self.view.owners(self.view.place_of(&key), request.reach).read;
-        let (unanswered, needed) =
-            if is_long_over { (Nodes::new(), 0) } else { (Nodes::from_slice(owners), owners.len() / 2 + 1) };
+        let (unanswered, needed) = if is_long_over { (Nodes::new(), 0) } else { self.claim_quorum(&key, &request) };
         let (fence, quiet_at) = (beginning.map(|beginning| beginning.fence), step.now.mono_us + prompt * 1_000);
         let bytes = request.bytes();
-        let held = HeldWrite { request, key, fence, as_first, unanswered, needed, answers: 0, grants: 0, quiet_at };
+        let held =
+            HeldWrite { request, key, fence, as_first, unanswered, claims_at, needed, answers: 0, grants: 0, quiet_at };
         let tag = self.next_tag();
         self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Held(Box::new(held)) });
         self.advance_held(step, tag);
         Ok(())
+    }
+
+    /// The owners that get a claim, and the number that must answer: a majority, unless it is out of reach and the
+    /// write itself needs fewer.
+    fn claim_quorum(&self, key: &Key, request: &Request) -> (Nodes, usize) {
+        let owners = self.view.owners(self.view.place_of(key), request.reach);
+        let w = if request.sloppy { 1 } else { request.quorum.unwrap_or(owners.w[0]) };
+        let is_reachable = |owner: &&NodeId| **owner == self.view.me || self.view.is_reachable(**owner);
+        let reachable = owners.read.iter().filter(is_reachable).count();
+        (Nodes::from_slice(owners.read), reachable.max(w.into()).min(owners.read.len() / 2 + 1))
     }
 
     /// How long after its beginning an attempt has no timestamp that is ahead of any node's clock.
@@ -186,6 +202,10 @@ impl Node {
         let Some(Op { kind: OpKind::Held(held), .. }) = self.ops.get(&tag) else { return };
         if held.answers >= held.needed {
             return self.await_quiet(step, tag);
+        }
+        if step.now.mono_us < held.claims_at {
+            self.ops.hedges.insert((held.claims_at, tag));
+            return;
         }
         let Some(id) = held.request.request_id else { return impossible() };
         let (place, is_timed) = (self.view.place_of(&held.key), held.fence.is_some());

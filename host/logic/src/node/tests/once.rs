@@ -138,6 +138,35 @@ fn only_one_of_the_attempts_that_may_be_the_first_overwrites_a_busy_key() {
     assert_eq!(values(&cluster), all("later"));
 }
 
+/// An attempt over HTTP, with a new id.
+fn unsure(cluster: &TestCluster, value: &'static str, ahead_ms: u64) -> Request {
+    let request_id = Some(uuid_v7(cluster.now.wall_ms + ahead_ms, 9));
+    Request { request_id, retried: true, may_be_first: true, deadline_ms: Some(5_000), ..put(value) }
+}
+
+#[test]
+fn owners_grant_new_ids_a_second_after_their_restart_and_none_before_its_time() {
+    let mut cluster = cluster();
+    cluster.run(1, put("earlier")).unwrap();
+    [1, 2, 3].into_iter().for_each(|node| cluster.restart(node, &Limits::default()));
+    cluster.advance(1_100);
+    for (ahead_ms, waits_ms) in [(0, 0), (3_000, 2_500)] {
+        let request = unsure(&cluster, "new", ahead_ms);
+        let (reply, waited_ms) = wait_for(&mut cluster, 1, request);
+        assert_eq!((reply.err(), waited_ms), (None, waits_ms));
+    }
+}
+
+#[test]
+fn a_claim_needs_no_more_owners_than_its_write() {
+    let mut cluster = cluster();
+    for peer in [2, 3].map(NodeId) {
+        cluster.feed(NodeId(1), Input::Link { peer, up: false });
+    }
+    cluster.cut_after = 0;
+    cluster.run(1, Request { quorum: Some(1), ..unsure(&cluster, "alone", 0) }).unwrap();
+}
+
 #[test]
 fn a_first_attempt_is_refused_if_its_id_is_more_than_ten_seconds_from_the_clock() {
     for (ahead_ms, is_taken) in [(-300_000, false), (-9_000, true), (9_000, true), (300_000, false)] {

@@ -1,6 +1,7 @@
 //! The owner's part of a claim: grants each request id to one attempt, and remembers that in memory.
 
 use crate::cluster::State;
+use crate::coordinator::fence::PROMPT_MS;
 use crate::coordinator::retry::{RequestId, made_ms};
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::MonoUs;
@@ -74,11 +75,11 @@ impl Node {
         let now = step.now.mono_us;
         let made_ms = if is_timed { made_ms(id) } else { None };
         let taken_at = self.grants.claim(claimant, id, made_ms.unwrap_or(0), now);
-        // An earlier attempt can have come up to the error of a client's clock before the time of its id.
+        // No coordinator claims an id long before its time.
+        let early_ms = PROMPT_MS + self.view.limits.clock_offset_max_ms;
         let now_ms = self.view.cluster_time(step.now).unix_ms();
         let may_precede = |since: &MonoUs| {
-            made_ms
-                .is_some_and(|made_ms| now_ms.saturating_sub((now - since) / 1_000) + CLIENT_CLOCK_ERROR_MS >= made_ms)
+            made_ms.is_some_and(|made_ms| now_ms.saturating_sub((now - since) / 1_000) + early_ms >= made_ms)
         };
         taken_at.max(self.has_granted_since(place, now).filter(may_precede)).map(|at| (now - at) / 1_000)
     }
