@@ -153,11 +153,16 @@ def to_condition(if_absent: bool, if_present: bool, if_revision: int | None) -> 
 
 def new_request_id() -> UUID:
     """Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before."""
-    return UUID(bytes=new_request_id_bytes())
+    return UUID(bytes=_uuid7(0.0, os.urandom(10)))
 
 
 def new_request_id_bytes(clock_offset: float = 0.0) -> bytes:
-    made = bytearray(int((wall_time() + clock_offset) * 1000).to_bytes(6, "big") + os.urandom(10))
+    """An id for the library's own first attempt. Its ending tells a node that a caller's resend is not the first."""
+    return _uuid7(clock_offset, os.urandom(7) + b"mks")
+
+
+def _uuid7(clock_offset: float, rest: bytes) -> bytes:
+    made = bytearray(int((wall_time() + clock_offset) * 1000).to_bytes(6, "big") + rest)
     made[6] = 0x70 | made[6] & 0x0F
     made[8] = 0x80 | made[8] & 0x3F
     return bytes(made)

@@ -105,6 +105,8 @@ export function newRequestId(scope: Scope): Buffer {
   const id = uuidBytes(randomUUID());
   renewRequestId(scope, id);
   id.writeUInt8(0x70 | (id.readUInt8(6) & 0x0f), 6);
+  // If a program sends the write again with this id, the ending tells a node that it can't be the first attempt.
+  id.write("mks", 13, "ascii");
   return id;
 }
 

@@ -40,7 +40,10 @@ impl ClusterClock {
 
     /// The stamp of a write whose first attempt is sent now.
     pub(crate) fn stamp(&self) -> Stamp {
-        Stamp { id: request_id_at(self.now_ms()), last_seen: self.last_seen.load(Ordering::Relaxed) }
+        let mut id = request_id_at(self.now_ms());
+        // If a program sends the write again with this id, the ending tells a node that it can't be the first attempt.
+        id[13..].copy_from_slice(b"mks");
+        Stamp { id, last_seen: self.last_seen.load(Ordering::Relaxed) }
     }
 
     pub(crate) fn note_written(&self, answer: &Answer) {

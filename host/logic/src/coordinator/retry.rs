@@ -32,6 +32,12 @@ pub const fn made_ms(id: RequestId) -> Option<u64> {
     if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
 }
 
+/// Whether a library has created this id for a write of its own. It has sent the first attempt without a claim.
+#[must_use]
+pub fn is_of_library(id: RequestId) -> bool {
+    made_ms(id).is_some() && id.to_be_bytes().ends_with(b"mks")
+}
+
 /// The creation time of a request id, if it is within a day of `now_ms`. One random id in 64 looks like a UUIDv7.
 #[must_use]
 pub fn plausible_made_ms(id: RequestId, now_ms: u64) -> Option<u64> {

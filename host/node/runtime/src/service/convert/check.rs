@@ -15,6 +15,7 @@ use condition::condition;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::{BadToken, Tokens};
 use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
+use mks_logic::coordinator::retry::is_of_library;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::model::kind::Feature;
@@ -430,6 +431,7 @@ impl<'a> Checker<'a> {
             quorum_of_all = options.w.map(|w| self.quorum("w", w, keyspace)).transpose()?;
             confirms_of_all = self.node_confirms(options.node_confirms, keyspace)?;
         }
+        let request_id = request_id(&options.request_id)?;
         self.start(Request {
             condition: None,
             operation,
@@ -440,9 +442,9 @@ impl<'a> Checker<'a> {
             expires_ms: options.expires_ms,
             keeps_ttl: false,
             question: None,
-            request_id: request_id(&options.request_id)?,
+            request_id,
             retried: options.retried,
-            may_be_first: options.may_be_first,
+            may_be_first: options.may_be_first && !request_id.is_some_and(is_of_library),
             last_seen: options.last_seen.map(Hlc),
             turn: Turn::Free,
             first_arrived_ms: None,
