@@ -183,6 +183,7 @@ def test_a_plain_retry_repeats_what_the_client_had_seen_and_requires_the_level(s
     client.put("k", "v", request_id=new_request_id())
     _, first, retry, new, given = sent = [request.options for _, request in attempts]
     assert first.request_id == retry.request_id != new.request_id
+    assert [one.request_id.endswith(b"mks") for one in (first, new, given)] == [True, True, False]
     assert [(one.last_seen, one.retried, one.required_level, one.may_be_first) for one in sent] == [
         (0, False, 0, False),
         (7, False, 0, False),
@@ -234,7 +235,8 @@ def test_a_client_above_its_rate_limit_stays_with_its_node(scripted):
         ("linearizable", "BUSY CONDITION_FAILED BUSY,ok ok", "ok ConditionFailed ok"),
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok ConditionFailed"),
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,lost,FORBIDDEN", "ok Timeout NoAnswer"),
-        ("linearizable", "lost,ok BUSY CONDITION_FAILED", "ok NoAnswer ConditionFailed"),
+        ("linearizable", "lost,ok INVALID CONDITION_FAILED", "ok NoAnswer ConditionFailed"),
+        ("plain", "lost,ok NOT_ADMITTED BUSY,ok ok ok", "ok ok ok"),
         ("plain", "VALUE_REFUSED ok INSPECTOR_FAILED", "ValueRefused ok InspectorFailed"),
         ("linearizable", "VALUE_REFUSED TIMEOUT ok,VALUE_REFUSED VALUE_REFUSED ok", "ValueRefused NoAnswer ok"),
         ("linearizable", "ok TIMEOUT VALUE_REFUSED,VALUE_REFUSED ok INSPECTOR_FAILED", "ok ok InspectorFailed"),

@@ -128,7 +128,7 @@ test("a batch keeps its successes, and sends only the last postponed item of a k
     const results = await client.batch(keys.map((put) => ({ put, value: "v" })));
     return results.map((result) => (result instanceof errors.MksError ? result.name : "written"));
   };
-  node.answer("Kv/Batch", results("", "TIMEOUT", "TIMEOUT"), results("BUSY", "", "BUSY"));
+  node.answer("Kv/Batch", results("", "TIMEOUT", "TIMEOUT"), results("BUSY", "", "BUSY"), results("", "", "INVALID"));
   assert.deepEqual(await outcomes("a", "b", "c"), ["written", "written", "NoAnswer"]);
   node.answer("Kv/Batch", results("BUSY", "", "BUSY"), results(""));
   assert.deepEqual(await outcomes("a", "a", "b"), ["Busy", "written", "written"]);

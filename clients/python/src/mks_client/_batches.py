@@ -200,7 +200,7 @@ class Outcomes:
             elif isinstance(result, errors.ValueRefused | errors.InspectorFailed):
                 self._stopped[at] += 1
         failed = (result for result in self.results if isinstance(result, errors.Error))
-        return next((error for error in failed if error.may_have_happened and error.is_transient), None)
+        return next((error for error in failed if error.is_transient and (is_retry or error.may_have_happened)), None)
 
     def end(self, attempts: int) -> list[Written | errors.Error]:
         for at, result in enumerate(self.results):

@@ -216,7 +216,7 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
       if (result instanceof ClientClock) scope.nodes.clock.correct(result.clockMs);
       if (isStopped(result)) stopped.set(write, (stopped.get(write) ?? 0) + 1);
       if (!(result instanceof MksError) || (options.retried && result instanceof ConditionFailed)) open.delete(at);
-      else if (result.mayHaveHappened && result.isTransient) unknown ??= result;
+      else if (result.isTransient && (options.retried || result.mayHaveHappened)) unknown ??= result;
     }
     if (writes.some(({ result }) => result instanceof NoOwner || result instanceof ClockOff)) call.leaveNode();
     if (!unknown || !(await call.tryAgain(unknown))) break;

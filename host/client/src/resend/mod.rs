@@ -105,7 +105,7 @@ impl AttemptOutcomes {
     fn answered(&mut self, answer: Result<Answer, Error>, is_retry: bool) -> Option<Result<Answer, Error>> {
         match answer {
             Ok(Answer::Batch(batch)) => {
-                let is_unfinished = batch.results.iter().any(is_unfinished_item);
+                let is_unfinished = batch.results.iter().any(|item| is_unfinished_item(item, is_retry));
                 match (self.merge(batch, is_retry), is_unfinished) {
                     (true, _) => Some(self.end()),
                     (false, true) => None,
@@ -187,8 +187,9 @@ fn is_recorded(detail: &ErrorDetail) -> bool {
     matches!(detail.reason.as_str(), CONDITION_FAILED | "OPERATION_REFUSED")
 }
 
-fn is_unfinished_item(item: &BatchResult) -> bool {
-    error_of(item).is_some_and(is_unfinished)
+/// After a retry, even a refusal leaves open what the earlier attempt has done.
+fn is_unfinished_item(item: &BatchResult, is_retry: bool) -> bool {
+    error_of(item).is_some_and(|detail| is_unfinished(detail) || is_retry && allows_failover(detail))
 }
 
 /// The attempts of one operation.
@@ -459,6 +460,7 @@ mod tests {
             ("ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok CONDITION_FAILED"),
             ("ok TIMEOUT CONDITION_FAILED,lost", "ok TIMEOUT TIMEOUT"),
             ("lost,ok BUSY CONDITION_FAILED", "ok TIMEOUT CONDITION_FAILED"),
+            ("lost,ok NOT_ADMITTED,ok ok", "ok ok"),
         ] {
             assert_eq!(outcome(attempts.split(',').map(batch).collect(), false), expected, "{attempts}");
         }
