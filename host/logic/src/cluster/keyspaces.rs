@@ -162,6 +162,7 @@ impl State {
         let (has, wanted) = (known.copies(), keyspace.copies());
         let begins_to_erase = known.mode == KeyspaceMode::Plain && keyspace.mode.erases();
         let earlier_plugin = known.resolver_hash;
+        let has_other_resolver = known.resolver != keyspace.resolver;
         let mut keyspace = self.with_quarantine_flag(keyspace);
         keyspace.set_copies(has);
         // An operator who chooses the copies, also the present ones, no longer wants those from before a recovery.
@@ -173,6 +174,9 @@ impl State {
         }
         if earlier_plugin != keyspace.resolver_hash {
             self.keep_for_rollback(id, earlier_plugin, false);
+        }
+        if has_other_resolver {
+            self.reset_watchers(id);
         }
         self.keyspaces.insert(id, keyspace);
         self.queue_copies(id, wanted);

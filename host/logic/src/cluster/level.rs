@@ -35,7 +35,7 @@ pub const DEDUP_EPOCH_LEVEL: u32 = 9;
 /// From this feature level on, a write in a plain keyspace takes effect at most once, and nodes answer claims.
 pub const FENCE_LEVEL: u32 = 9;
 
-/// From this feature level on, the death of any member resets the watchers.
+/// From this feature level on, the death of any member resets the watchers, and so does another resolver.
 pub const WATCH_RESET_LEVEL: u32 = 9;
 
 /// From this feature level on, a client may put the state of a data type on the condition that its key is absent.

@@ -23,8 +23,8 @@ pub struct Loss {
 pub struct Losses {
     /// The losses that were neither restored nor accepted.
     pub open: BTreeMap<KeyspaceId, Loss>,
-    /// The latest epoch in which an owner of a keyspace has died, or a recovery has left some behind. Below
-    /// [`WATCH_RESET_LEVEL`], only the loss of a write quorum counts.
+    /// The latest epoch in which an owner of a keyspace has died, a recovery has left some behind, or its resolver
+    /// was exchanged. Below [`WATCH_RESET_LEVEL`], only the loss of a write quorum counts.
     copies_lost: BTreeMap<KeyspaceId, Epoch>,
 }
 
@@ -65,6 +65,13 @@ impl State {
             loss.partitions.extend(partitions);
             loss.nodes.extend(rebuilt);
             loss.epoch = self.epoch;
+        }
+    }
+
+    /// Makes the watchers of a keyspace start again, because reads now show other values although nothing was written.
+    pub(in crate::cluster) fn reset_watchers(&mut self, id: KeyspaceId) {
+        if self.level >= WATCH_RESET_LEVEL {
+            self.record_loss(id, &[], None);
         }
     }
 
