@@ -261,6 +261,14 @@ fn a_touched_state_stays_compatible() {
 }
 
 #[test]
+fn the_dot_of_a_retry_stays_compatible() {
+    let version = v1().versions[0].clone().backdated(&crate::testing::key("k"), Hlc(7));
+    let stored = Dot { incarnation: Incarnation(0x2000_0192_5D3A_7D00), ..version.dot };
+    assert_eq!(version.clone().retried(&crate::testing::key("k"), 0x0192_5D3A_7D00).dot, stored);
+    assert_eq!(Version { dot: stored, ..version }.written_until(), Hlc::from_ms(0x0192_5D3A_7D00));
+}
+
+#[test]
 fn a_record_that_supersedes_its_own_version_is_malformed() {
     let mut record = v1();
     record.superseded.add(record.versions[0].dot);
