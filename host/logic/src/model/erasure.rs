@@ -208,7 +208,9 @@ impl Survivors {
     pub fn into_versions(self) -> Vec<Version> {
         let Self { marker, values: mut versions, mut old_deletes, .. } = self;
         versions.append(&mut old_deletes);
-        if Marker::of_all(&versions) != marker {
+        // An owner orders writes by the timestamps alone, and those don't tell the time in the dot of a retry.
+        let hides_latest = versions.iter().all(|version| version.written < marker.latest);
+        if Marker::of_all(&versions) != marker || hides_latest && marker.latest > Hlc::ZERO {
             versions.push(marker.to_version());
         }
         versions.sort_by_key(|version| version.dot);
