@@ -164,8 +164,6 @@ impl KeyRestore {
             || writes.may_lose() && writes.all.len() > 1
             || !writes.has_value() && !is_new;
         let closed_at = closed.map_or(Hlc::ZERO, |restore| Hlc::from_ms(restore.since_ms));
-        // An interrupted attempt may have left a delete on one owner, which the read of a repeat need not meet.
-        let earliest = attempt.repeats_since_ms.map_or(closed_at, |_| closed_at.max(Hlc::from_ms(attempt.wall_ms)));
         let overlapping = keyspace.n.min(state.quorum_width(keyspace.is_linearizable())) + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
@@ -178,7 +176,7 @@ impl KeyRestore {
             backdated_after: is_backdated.then(|| state.closed().clock),
             // A resolver may prefer a backdated value to that of a client.
             leading_after: (writes.may_lose() && !(is_undo && only_missing))
-                .then(|| state.closed().clock.max(earliest)),
+                .then(|| state.closed().clock.max(closed_at)),
             reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             writes_unchanged: !only_missing && state.regions.exist() && !keyspace.is_linearizable(),
             last_seen: None,
@@ -227,11 +225,14 @@ impl KeyRestore {
         let context = self.context.clone();
         let condition = self.condition;
         let is_last = index + 1 >= self.writes.all.len();
-        let leading_after = if is_last { None } else { self.leading_after };
-        let leading_after = leading_after.map(|after| (0..index).fold(after, |after, _| after.next()));
-        let backdated_after = self.backdated_after.or(leading_after);
+        // An interrupted attempt may have left a delete on one owner, which the read of a repeat need not meet. So the
+        // values of a repeat are later, but its delete is not: the next repeat may run on a slower clock.
+        let is_repeated_value = self.attempt.repeats_since_ms.is_some() && self.writes.all[index].value.is_some();
+        let earliest = if is_repeated_value { Hlc::from_ms(self.attempt.wall_ms) } else { Hlc::ZERO };
+        let after_earlier_writes = self.leading_after.map(|after| Hlc(after.max(earliest).0 + index as u64));
+        let backdated_after = self.backdated_after.or(after_earlier_writes.filter(|_| !is_last));
         // A retry of the last write must stay above the leading ones.
-        let last_seen = self.last_seen.max(self.leading_after.map(|after| Hlc(after.0 + index as u64)));
+        let last_seen = self.last_seen.max(after_earlier_writes);
         let last_seen = last_seen.filter(|_| !self.is_ahead_of_clock);
         let request = Request { expires_ms, context, condition, backdated_after, last_seen, ..request(operation) };
         if self.writes.kind.joins_states() && self.attempt.undo.is_some() {
@@ -281,13 +282,13 @@ impl KeyRestore {
         Progress::Pending(self)
     }
 
-    /// Whether to put a delete before the writes, because the present value could win over that of the backup. A repeat
-    /// sends the delete in any case, so that its values are above a delete that is still on its way.
+    /// Whether to put a delete before the writes, because the present value could win over that of the backup.
     fn needs_delete(&self, present: &CurrentValues) -> bool {
         self.writes.kind == KeyspaceKind::ErasingResolver
             && self.mode == RestoreMode::Over
             && self.writes.all.first().is_some_and(|first| first.value.is_some())
-            && (!present.values.is_empty() || self.attempt.repeats_since_ms.is_some())
+            && !present.values.is_empty()
+            && !self.may_be_own(present)
     }
 
     /// Ends the restore, unless `present` has siblings twice.
