@@ -199,12 +199,13 @@ impl Node {
 
     /// Runs the timer of a held write: asks the owners that have not answered, or lets the write go on as a retry.
     pub(crate) fn advance_held(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: OpKind::Held(held), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Held(held), deadline, .. }) = self.ops.get(&tag) else { return };
         if held.answers >= held.needed {
             return self.await_quiet(step, tag);
         }
         if step.now.mono_us < held.claims_at {
-            self.ops.hedges.insert((held.claims_at, tag));
+            let timer = (held.claims_at < *deadline).then_some((held.claims_at, tag));
+            self.ops.hedges.extend(timer);
             return;
         }
         let Some(id) = held.request.request_id else { return impossible() };
