@@ -89,7 +89,9 @@ impl Invariant for Timestamps {
             let orders = |home: RegionId| sim.binds(home, event.home) && [event.home, ALL_REGIONS].contains(&home);
             let binding = by_home.iter().filter(|(home, _)| orders(**home));
             let last_item = replied.parts.iter().rfind(|(_, other, _)| other == key).map_or(*at, |(last, ..)| *last);
-            let is_delete = sim.history.events[last_item].action == Action::Write(None);
+            // Under last-write-wins, all items of a key share the reply of the last one.
+            let is_delete = sim.history.events[if sim.plan.last_write_wins() { last_item } else { *at }].action
+                == Action::Write(None);
             // A retry or a late first attempt of a delete stores a tombstone again, which orders it just as well.
             let is_behind = |above: &Hlc| above > written || above == written && !is_delete;
             if let Some((_, above)) = binding.filter_map(|(_, acked)| before(acked)).find(|(_, above)| is_behind(above))
