@@ -106,7 +106,8 @@ fn the_stored_form_of_losses_stays_the_same() {
 fn another_resolver_resets_the_watchers_and_loses_nothing() {
     let mut state = five();
     let keyspace = Keyspace { resolver: "longest".into(), ..state.keyspaces[&SINGLE].clone() };
+    let last_with_old_resolver = state.epoch;
     apply(&mut state, &[Entry::AlterKeyspace { keyspace }]);
-    assert_eq!([SINGLE, LOCKS].map(|id| state.copies_lost_in(id)), [state.epoch, Epoch(0)]);
+    assert_eq!([SINGLE, LOCKS].map(|id| state.copies_lost_in(id)), [last_with_old_resolver, Epoch(0)]);
     assert!(state.losses.open.is_empty());
 }

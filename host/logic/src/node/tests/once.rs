@@ -24,6 +24,7 @@ fn cluster() -> TestCluster {
     cluster.publish_state();
     // An owner that has just restarted grants no claim.
     cluster.advance(30_000);
+    cluster.delivered = 0;
     cluster
 }
 
@@ -93,13 +94,13 @@ fn a_first_attempt_that_arrives_after_its_retry_replaces_no_later_write() {
 fn the_node_of_a_first_attempt_finishes_it_at_once_with_any_id_and_in_a_later_epoch() {
     let mut cluster = cluster();
     let request = Request { request_id: Some(5), ttl_ms: Some(60_000), deadline_ms: Some(100), ..put("first") };
-    let expires_ms = cluster.now.wall_ms + 60_000;
     cluster.cut_after = 0;
     assert!(matches!(wait_for(&mut cluster, 1, request.clone()).0, Err(OpError::Timeout { acks: 1, .. })));
     cluster.cut_after = usize::MAX;
     cluster.state.epoch.0 += 2;
     cluster.publish_state();
     assert_eq!(cluster.run(2, retry_of(&request)), Err(OpError::Overtaken));
+    let expires_ms = cluster.now.wall_ms + 60_000;
     cluster.run(1, request).unwrap();
     assert_eq!(values(&cluster), all("first"));
     assert_eq!(cluster.disk(3).record(&key("k")).versions()[0].expires_ms, expires_ms);
