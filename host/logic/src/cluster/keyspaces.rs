@@ -11,6 +11,7 @@ use super::{
     Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
 use crate::model::id::{Epoch, KeyspaceId};
+use crate::model::kind::KeyspaceKind;
 use crate::port::ResolverHash;
 use alloc::format;
 use alloc::string::ToString;
@@ -162,8 +163,9 @@ impl State {
         let (has, wanted) = (known.copies(), keyspace.copies());
         let begins_to_erase = known.mode == KeyspaceMode::Plain && keyspace.mode.erases();
         let earlier_plugin = known.resolver_hash;
-        let has_other_resolver = known.resolver != keyspace.resolver;
         let mut keyspace = self.with_quarantine_flag(keyspace);
+        let reads_differ = known.resolver != keyspace.resolver
+            || known.kind() == KeyspaceKind::MergeAtRead && known.policy() != keyspace.policy();
         keyspace.set_copies(has);
         // An operator who chooses the copies, also the present ones, no longer wants those from before a recovery.
         if self.copies_wanted(id) != Some(wanted) || keyspace == self.keyspaces[&id] {
@@ -175,7 +177,7 @@ impl State {
         if earlier_plugin != keyspace.resolver_hash {
             self.keep_for_rollback(id, earlier_plugin, false);
         }
-        if has_other_resolver {
+        if reads_differ {
             self.reset_watchers(id);
         }
         self.keyspaces.insert(id, keyspace);

@@ -17,6 +17,7 @@ mod validators;
 use super::names::{AT, bound_version, check_name, check_version, full_name};
 use super::{Applied, Entry, Keyspace, MemberState, PARAMETERS_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
+use crate::model::kind::KeyspaceKind;
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -258,9 +259,13 @@ impl State {
 
     /// Sets or clears the `quarantined` flag of all keyspaces that use a plugin.
     fn set_enabled(&mut self, hash: ResolverHash, enabled: bool) {
-        for keyspace in self.keyspaces.values_mut().filter(|keyspace| keyspace.resolver_hash == hash) {
+        let mut merged_again = Vec::new();
+        for (id, keyspace) in self.keyspaces.iter_mut().filter(|(_, keyspace)| keyspace.resolver_hash == hash) {
             keyspace.quarantined = !enabled;
+            merged_again.extend((enabled && keyspace.kind() == KeyspaceKind::MergeAtRead).then_some(*id));
         }
+        // Their watchers have got siblings meanwhile, and no write replaces those.
+        merged_again.into_iter().for_each(|id| self.reset_watchers(id));
     }
 
     fn known_plugin(&mut self, hash: ResolverHash) -> Result<&mut Plugin, Refusal> {
