@@ -76,8 +76,10 @@ impl Order {
         self.count += 1;
         let number = self.count;
         let state = &sim.machine(node).state;
-        let owners = state.owners_of(key.place(state.partition_bits).partition, key.keyspace);
-        let is_moving = owners.next.is_some();
+        let partition = key.place(state.partition_bits).partition;
+        let owners = state.owners_of(partition, key.keyspace);
+        // While a region leaves, the quorum of its requests moves before any owner does.
+        let is_moving = state.regions.homes().any(|home| state.owners_in(partition, key.keyspace, home).next.is_some());
         let new_attempt = || Attempt {
             number,
             written,
