@@ -111,7 +111,8 @@ struct Erased {
     is_written_since: bool,
     /// Whether a value has expired since the fence. It would take a put at the fence along.
     has_just_expired: bool,
-    has_values: bool,
+    /// Whether the latest write is a delete that has left no value.
+    ends_with_delete: bool,
     /// The timestamp of the latest delete.
     deleted: Hlc,
 }
@@ -128,7 +129,7 @@ impl FencedRead {
             erased = Some(Erased {
                 is_written_since,
                 has_just_expired: survivors.values.iter().any(has_just_expired),
-                has_values: !survivors.values.is_empty(),
+                ends_with_delete: survivors.values.is_empty() && survivors.marker.ends_with_delete(),
                 deleted: survivors.marker.cutoff.previous(),
             });
             stored = survivors.into_versions();
@@ -155,7 +156,7 @@ impl FencedRead {
     fn delete(self) -> RetryStep {
         let is_written_since = self.erased.map_or(self.until > self.fence, |erased| erased.is_written_since);
         // Another owner may hold a put that has lost against an expired value, and only a later delete removes that.
-        if is_written_since && self.erased.map_or(self.has_living_value, |erased| erased.has_values) {
+        if is_written_since && self.erased.map_or(self.has_living_value, |erased| !erased.ends_with_delete) {
             return RetryStep::GiveUp;
         }
         let ended = self.newest.map(|newest| newest.written).max(self.erased.map(|erased| erased.deleted));

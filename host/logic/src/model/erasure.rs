@@ -37,6 +37,12 @@ impl Marker {
         Self { latest: version.written_until(), wall_ms: wall.ms(), cutoff, epoch }
     }
 
+    /// Whether no attempt of any write can be later than the latest delete.
+    #[must_use]
+    pub fn ends_with_delete(self) -> bool {
+        self.latest < self.cutoff
+    }
+
     fn of_all(versions: &[Version]) -> Self {
         versions.iter().map(Self::of).reduce(Self::join).unwrap_or_default()
     }

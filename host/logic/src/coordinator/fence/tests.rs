@@ -91,7 +91,7 @@ fn a_retry_gives_up_if_an_attempt_of_the_previous_write_may_be_above_its_fence()
             FencedRead::new(stored, erases, FENCE, NOW_MS).decide(intent, &(0..=0))
         };
         assert_eq!([decide(100, PUT), decide(101, PUT)], [writes_after(FENCE, None), RetryStep::GiveUp]);
-        let of_delete = if value.is_some() { RetryStep::GiveUp } else { writes_after(FENCE, None) };
+        let of_delete = if value.is_some() || erases { RetryStep::GiveUp } else { writes_after(FENCE, None) };
         assert_eq!(decide(101, Intent::Delete), of_delete);
     }
 }
