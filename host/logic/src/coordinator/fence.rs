@@ -20,7 +20,6 @@ use crate::model::trail::CLIENT_CLOCK_ERROR_MS;
 use crate::model::version::Version;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::ops::RangeInclusive;
 
 /// A first attempt that arrives within this many milliseconds after the time of its id asks nobody before it writes.
 pub const PROMPT_MS: u64 = 500;
@@ -74,6 +73,31 @@ pub enum Intent<'a> {
     },
     Delete,
     Touch,
+}
+
+/// The expiry that an attempt of a write gives its value.
+#[derive(Clone, Copy, Debug)]
+pub enum Lifetime {
+    /// This Unix time in milliseconds. Zero means never.
+    Until(u64),
+    /// Each attempt counts a TTL from its own start. The clocks of two nodes differ by up to `skew_ms`.
+    Counted { ttl_ms: u64, skew_ms: u64 },
+}
+
+impl Lifetime {
+    /// Whether an earlier attempt may have given `version` its expiry.
+    ///
+    /// Another write with the same TTL looks alike. So a retry counts the TTL again, which it can't do after the expiry.
+    fn fits(self, version: &Version, wall_ms: u64) -> bool {
+        match self {
+            Self::Until(expires_ms) => version.expires_ms == expires_ms,
+            Self::Counted { ttl_ms, skew_ms } => {
+                let changed_ms = last_change(version).ms();
+                let starts = changed_ms.saturating_sub(RUN_MS + skew_ms)..=changed_ms + skew_ms;
+                version.expires_ms > wall_ms && starts.contains(&version.expires_ms.saturating_sub(ttl_ms))
+            }
+        }
+    }
 }
 
 /// What a retry does, after it has read its key.
@@ -141,15 +165,15 @@ impl FencedRead {
         Self { fence, wall_ms, newest, until, has_living_value, erased }
     }
 
-    /// Decides what a retry does. `own_expiries` are the expiry times that an earlier attempt may have written.
+    /// Decides what a retry does.
     ///
     /// If the key already is as the retry would leave it, the retry only stores that again, whoever has written it.
     #[must_use]
-    pub fn decide(self, intent: Intent<'_>, own_expiries: &RangeInclusive<u64>) -> RetryStep {
+    pub fn decide(self, intent: Intent<'_>, lifetime: Lifetime) -> RetryStep {
         match intent {
-            Intent::Put { value, keeps_ttl } => self.put(value, keeps_ttl, own_expiries),
+            Intent::Put { value, keeps_ttl } => self.put(value, keeps_ttl, lifetime),
             Intent::Delete => self.delete(),
-            Intent::Touch => self.touch(own_expiries),
+            Intent::Touch => self.touch(lifetime),
         }
     }
 
@@ -163,13 +187,14 @@ impl FencedRead {
         RetryStep::Write { after: self.fence.max(ended.unwrap_or_default().previous()), expires_ms: None }
     }
 
-    fn put(self, value: &Bytes, keeps_ttl: bool, own_expiries: &RangeInclusive<u64>) -> RetryStep {
+    fn put(self, value: &Bytes, keeps_ttl: bool, lifetime: Lifetime) -> RetryStep {
         match self.newest {
             Some(newest) if last_change(&newest).max(self.until) > self.fence => {
-                let is_same = newest.value.as_ref() == Some(value) && newest.written > self.fence;
+                let is_same =
+                    newest.value.as_ref() == Some(value) && newest.written > self.fence && !newest.is_touched();
                 // The retry has the lowest rank, so it needs the next timestamp to win all that `newest` has won.
                 let after = if newest.is_backdated() { newest.written.previous() } else { newest.written };
-                if is_same && (keeps_ttl || may_be_own(&newest, own_expiries, self.wall_ms)) {
+                if is_same && (keeps_ttl || lifetime.fits(&newest, self.wall_ms)) {
                     RetryStep::Write { after, expires_ms: keeps_ttl.then_some(newest.expires_ms) }
                 } else {
                     RetryStep::GiveUp
@@ -185,15 +210,18 @@ impl FencedRead {
         }
     }
 
-    fn touch(self, own_expiries: &RangeInclusive<u64>) -> RetryStep {
+    fn touch(self, lifetime: Lifetime) -> RetryStep {
         let Some(original) = self.newest else { return RetryStep::Absent };
         let changed = last_change(&original);
         if changed <= self.fence && original.is_absent(self.wall_ms) {
             RetryStep::Absent
         } else if changed <= self.fence {
             RetryStep::Touch { original, after: self.fence }
-        } else if original.is_touched() && may_be_own(&original, own_expiries, self.wall_ms) {
-            let after = if own_expiries.start() == own_expiries.end() { changed.previous() } else { changed };
+        } else if let Some(at) = original.touched_at()
+            && at > self.fence
+            && lifetime.fits(&original, self.wall_ms)
+        {
+            let after = if matches!(lifetime, Lifetime::Until(_)) { at.previous() } else { at };
             RetryStep::Touch { original, after }
         } else {
             RetryStep::GiveUp
@@ -201,16 +229,8 @@ impl FencedRead {
     }
 }
 
-/// Whether an earlier attempt may have given `version` its expiry.
-///
-/// An earlier write with the same TTL looks alike. So a retry counts the TTL again, which it can't do after the expiry.
-fn may_be_own(version: &Version, own_expiries: &RangeInclusive<u64>, wall_ms: u64) -> bool {
-    let is_exact = own_expiries.start() == own_expiries.end();
-    own_expiries.contains(&version.expires_ms) && (is_exact || !version.is_expired(wall_ms))
-}
-
 fn last_change(version: &Version) -> Hlc {
-    version.written_until().max(version.touched_at().unwrap_or_default())
+    version.written_until().max(version.touched_until().unwrap_or_default())
 }
 
 #[cfg(test)]

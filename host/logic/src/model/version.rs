@@ -112,6 +112,8 @@ impl Version {
     const TOUCHED_BIT: u64 = 1 << 63;
     /// Marks the counter in the dot of a touched version whose epoch is not later than that of its read.
     const SAME_EPOCH_BIT: u64 = 1;
+    /// The bits of that counter that say by how many milliseconds another attempt of the touch may be later.
+    const TOUCH_DELAY_BITS: u64 = 0xfffe;
 
     /// Marks the incarnation in the dot of a sibling that a restore has written. The lower bits identify the restore.
     pub(crate) const RESTORED_BIT: u64 = 1 << 62;
@@ -208,15 +210,32 @@ impl Version {
     pub fn touched(self, key: &Key, at: Hlc) -> Self {
         let dot = Dot { incarnation: Incarnation(Self::TOUCHED_BIT | at.0), ..self.dot };
         let mut touched = Self { dot, ..self }.with_hashed_counter(key);
-        touched.dot.counter |= Self::SAME_EPOCH_BIT;
+        touched.dot.counter = touched.dot.counter & !Self::TOUCH_DELAY_BITS | Self::SAME_EPOCH_BIT;
         touched
+    }
+
+    /// Returns this [touched](Self::touched) version as that of a retry. Another attempt of the touch may lie on a
+    /// minority of the owners, with a timestamp up to the Unix time `until_ms`, and at most half a minute later.
+    #[must_use]
+    pub fn touch_retried(mut self, until_ms: u64) -> Self {
+        let delay_ms = until_ms.saturating_sub(self.touched_at().unwrap_or_default().ms());
+        self.dot.counter |= delay_ms.saturating_mul(2).min(Self::TOUCH_DELAY_BITS);
+        self
+    }
+
+    /// The highest timestamp that any attempt of the touch may have, if this is a result of [`Self::touched`].
+    #[must_use]
+    pub fn touched_until(&self) -> Option<Hlc> {
+        let delay_ms = (self.dot.counter & Self::TOUCH_DELAY_BITS) / 2;
+        self.touched_at().map(|at| at.max(Hlc::from_ms(at.ms() + delay_ms)))
     }
 
     /// Returns this touched version of `key` for a new attempt in `epoch`, which does not read the key again.
     #[must_use]
     pub fn resent_in(self, key: &Key, epoch: Epoch) -> Self {
+        let (delay, flags) = (self.dot.counter & Self::TOUCH_DELAY_BITS, Self::TOUCH_DELAY_BITS | Self::SAME_EPOCH_BIT);
         let mut resent = Self { epoch, ..self }.with_hashed_counter(key);
-        resent.dot.counter = resent.dot.counter.max(2) & !Self::SAME_EPOCH_BIT;
+        resent.dot.counter = resent.dot.counter.max(flags + 1) & !flags | delay;
         resent
     }
 

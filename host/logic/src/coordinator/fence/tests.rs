@@ -1,11 +1,13 @@
 use super::*;
 use crate::coordinator::retry::uuid_v7;
 use crate::model::erasure;
+use crate::model::id::Epoch;
 use crate::testing::{key, version};
 use alloc::vec;
 
 const FENCE: Hlc = Hlc::from_ms(100);
 const NOW_MS: u64 = 200;
+const NEVER: Lifetime = Lifetime::Until(0);
 static OWN: Bytes = Bytes::from_static(b"own");
 static PUT: Intent<'static> = Intent::Put { value: &OWN, keeps_ttl: false };
 
@@ -14,7 +16,7 @@ fn at(ms: u64, value: Option<&'static str>) -> Version {
 }
 
 fn decide(stored: Vec<Version>, intent: Intent<'_>) -> RetryStep {
-    FencedRead::new(stored, false, FENCE, NOW_MS).decide(intent, &(0..=0))
+    FencedRead::new(stored, false, FENCE, NOW_MS).decide(intent, NEVER)
 }
 
 const fn writes_after(after: Hlc, expires_ms: Option<u64>) -> RetryStep {
@@ -69,7 +71,7 @@ fn a_retried_touch_changes_only_a_value_from_before_its_fence() {
 
 #[test]
 fn under_erasing_deletes_a_retry_gives_up_if_its_put_would_be_removed_at_once() {
-    let decide = |stored| FencedRead::new(vec![stored], true, FENCE, NOW_MS).decide(PUT, &(0..=0));
+    let decide = |stored| FencedRead::new(vec![stored], true, FENCE, NOW_MS).decide(PUT, NEVER);
     let delete = |ms| Version { lineage: erasure::lineage_of_write(ms, Hlc::ZERO), ..at(ms, None) };
     let expired = |expires_ms| Version { expires_ms, ..at(50, Some("old")) };
     assert_eq!([decide(delete(150)), decide(expired(150))], [RetryStep::GiveUp, RetryStep::GiveUp]);
@@ -88,7 +90,7 @@ fn a_retry_gives_up_if_an_attempt_of_the_previous_write_may_be_above_its_fence()
             if erases {
                 stored = Survivors::of(stored).into_versions();
             }
-            FencedRead::new(stored, erases, FENCE, NOW_MS).decide(intent, &(0..=0))
+            FencedRead::new(stored, erases, FENCE, NOW_MS).decide(intent, NEVER)
         };
         assert_eq!([decide(100, PUT), decide(101, PUT)], [writes_after(FENCE, None), RetryStep::GiveUp]);
         let of_delete = if value.is_some() || erases { RetryStep::GiveUp } else { writes_after(FENCE, None) };
@@ -97,10 +99,30 @@ fn a_retry_gives_up_if_an_attempt_of_the_previous_write_may_be_above_its_fence()
 }
 
 #[test]
-fn a_retry_counts_its_ttl_again_unless_the_equal_value_has_expired() {
-    let decide = |expires_ms| {
-        let stored = vec![Version { expires_ms, ..at(150, Some("own")) }];
-        FencedRead::new(stored, false, FENCE, NOW_MS).decide(PUT, &(160..=260))
+fn a_retry_counts_its_ttl_again_only_for_a_living_value_that_has_got_the_same_one() {
+    let decide = |stored, ttl_ms| {
+        FencedRead::new(vec![stored], false, FENCE, NOW_MS).decide(PUT, Lifetime::Counted { ttl_ms, skew_ms: 5 })
     };
-    assert_eq!([decide(210), decide(190)], [writes_after(Hlc::from_ms(150), None), RetryStep::GiveUp]);
+    let with_ttl = |ttl_ms: u64| Version { expires_ms: 150 + ttl_ms, ..at(150, Some("own")) };
+    assert_eq!(decide(with_ttl(12_000), 12_000), writes_after(Hlc::from_ms(150), None));
+    let touched = with_ttl(12_000).touched(&key("k"), Hlc::from_ms(151));
+    for (stored, ttl_ms) in [(with_ttl(40), 40), (with_ttl(4_000), 12_000), (touched, 12_000)] {
+        assert_eq!(decide(stored, ttl_ms), RetryStep::GiveUp);
+    }
+}
+
+#[test]
+fn a_retried_touch_gives_up_if_an_attempt_of_the_previous_touch_may_be_above_its_fence() {
+    let retried = |until_ms| at(10, Some("old")).touched(&key("k"), Hlc::from_ms(50)).touch_retried(until_ms);
+    assert_eq!(decide(vec![retried(100)], Intent::Touch), RetryStep::Touch { original: retried(100), after: FENCE });
+    for stored in [retried(101), retried(101).resent_in(&key("k"), Epoch(7))] {
+        assert_eq!(decide(vec![stored], Intent::Touch), RetryStep::GiveUp);
+    }
+}
+
+/// Later releases must still read this dot.
+#[test]
+fn the_counter_of_a_retried_touch_has_the_delay_of_its_attempts() {
+    let retried = |until_ms| at(10, Some("old")).touched(&key("k"), Hlc::from_ms(50)).touch_retried(until_ms);
+    assert_eq!([0, 53, 99_000].map(|until_ms| retried(until_ms).dot.counter & 0xffff), [1, 7, 0xffff]);
 }

@@ -193,7 +193,8 @@ impl Node {
             (Some(original), after) => {
                 let above = original.touched_at().max(fence).unwrap_or_default();
                 let at = after.map_or_else(|| self.timestamp(step.now, above), Hlc::next);
-                op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
+                let touched = Version { expires_ms, epoch: began, ..original }.touched(key, at);
+                op.resume(touched.touch_retried(self.attempts_until_ms(request.turn, now).unwrap_or(0)), true);
             }
             (None, Some(after)) => self.backdate(&mut op, after, request.turn, now)?,
             (None, None) => {}
@@ -295,11 +296,16 @@ impl Node {
             return Err(OpError::ConditionFailed { current: None });
         }
         let mut version = op.write.version.clone().backdated(&op.write.key, after);
-        if matches!(turn, Turn::Retry { .. }) {
-            version = version.retried(&op.write.key, now.unix_ms().max(self.clock.latest().ms() + 1));
+        if let Some(until_ms) = self.attempts_until_ms(turn, now) {
+            version = version.retried(&op.write.key, until_ms);
         }
         op.resume(version, true);
         Ok(())
+    }
+
+    /// For a retry: a Unix time in milliseconds that is above the timestamps of its earlier attempts.
+    fn attempts_until_ms(&self, turn: Turn, now: CheckedTime) -> Option<u64> {
+        matches!(turn, Turn::Retry { .. }).then(|| now.unix_ms().max(self.clock.latest().ms() + 1))
     }
 
     /// Builds the request that tells the local store to apply a CRDT operation. The key's current CRDT states, read

@@ -1,7 +1,7 @@
 //! Finishes the retry of a write in a plain keyspace, once a quorum has shown what has happened since its fence.
 
 use super::PluginOp;
-use crate::coordinator::fence::{FencedRead, Intent, RetryStep};
+use crate::coordinator::fence::{FencedRead, Intent, Lifetime, RetryStep};
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
 use crate::model::kind::KeyspaceKind;
@@ -44,19 +44,15 @@ impl Node {
             Operation::Touch { .. } => (Intent::Touch, None),
             _ => (Intent::Delete, None),
         };
-        // An earlier attempt has counted a TTL from its own start, on another node's clock.
         let expires_ms = expiry_ms(&request, keyspace, now);
-        let (earlier_ms, later_ms) = if expires_ms == 0 || request.expires_ms.is_some() {
-            (0, 0)
+        let lifetime = if expires_ms == 0 || request.expires_ms.is_some() {
+            Lifetime::Until(expires_ms)
         } else {
-            let skew_ms = self.view.limits.clock_offset_max_ms;
-            (now.unix_ms().saturating_sub(fence.ms()) + 2 * skew_ms, skew_ms)
+            Lifetime::Counted { ttl_ms: expires_ms - now.unix_ms(), skew_ms: self.view.limits.clock_offset_max_ms }
         };
-        let own_expiries =
-            expires_ms.saturating_sub(earlier_ms).max(expires_ms.min(1))..=expires_ms.saturating_add(later_ms);
         let latest = stored.iter().map(|version| version.written).max().unwrap_or_default();
         let read = FencedRead::new(stored, keyspace.kind() == KeyspaceKind::ErasingResolver, fence, now.unix_ms());
-        let (update, after, expires_ms) = match read.decide(intent, &own_expiries) {
+        let (update, after, expires_ms) = match read.decide(intent, lifetime) {
             RetryStep::Write { after, expires_ms } => (value.map_or(Update::Delete, Update::Put), after, expires_ms),
             RetryStep::Touch { original, after } => {
                 self.check_touch(&request, key)?;
