@@ -66,9 +66,10 @@ impl Beginning {
 /// What a retry writes.
 #[derive(Clone, Copy, Debug)]
 pub enum Intent<'a> {
-    /// A put of this value. With `keeps_ttl`, an existing value gives it its expiry.
+    /// With `keeps_ttl`, an existing value gives the put its expiry.
     Put {
-        value: &'a Bytes,
+        /// `None` if the client may not learn whether the key has this value.
+        value: Option<&'a Bytes>,
         keeps_ttl: bool,
     },
     Delete,
@@ -187,11 +188,13 @@ impl FencedRead {
         RetryStep::Write { after: self.fence.max(ended.unwrap_or_default().previous()), expires_ms: None }
     }
 
-    fn put(self, value: &Bytes, keeps_ttl: bool, lifetime: Lifetime) -> RetryStep {
+    fn put(self, value: Option<&Bytes>, keeps_ttl: bool, lifetime: Lifetime) -> RetryStep {
         match self.newest {
             Some(newest) if last_change(&newest).max(self.until) > self.fence => {
-                let is_same =
-                    newest.value.as_ref() == Some(value) && newest.written > self.fence && !newest.is_touched();
+                let is_same = value.is_some()
+                    && newest.value.as_ref() == value
+                    && newest.written > self.fence
+                    && !newest.is_touched();
                 // The retry has the lowest rank, so it needs the next timestamp to win all that `newest` has won.
                 let after = if newest.is_backdated() { newest.written.previous() } else { newest.written };
                 if is_same && (keeps_ttl || lifetime.fits(&newest, self.wall_ms)) {

@@ -70,6 +70,8 @@ pub struct Request {
     pub may_be_first: bool,
     /// The highest timestamp that the client had seen before its first attempt, if it tells that.
     pub last_seen: Option<Hlc>,
+    /// The client may not read the keys that it writes, so no reply may depend on whether it has guessed a value.
+    pub is_write_only: bool,
     /// The coordinator sets this. It is not forwarded.
     pub turn: Turn,
     /// For a client's first attempt of a linearizable write: when the first node received it, in Unix milliseconds.
@@ -119,6 +121,7 @@ impl Request {
             retried: false,
             may_be_first: false,
             last_seen: None,
+            is_write_only: false,
             turn: Turn::Free,
             first_arrived_ms: None,
             context: None,

@@ -9,7 +9,7 @@ const FENCE: Hlc = Hlc::from_ms(100);
 const NOW_MS: u64 = 200;
 const NEVER: Lifetime = Lifetime::Until(0);
 static OWN: Bytes = Bytes::from_static(b"own");
-static PUT: Intent<'static> = Intent::Put { value: &OWN, keeps_ttl: false };
+static PUT: Intent<'static> = Intent::Put { value: Some(&OWN), keeps_ttl: false };
 
 fn at(ms: u64, value: Option<&'static str>) -> Version {
     version(1, ms, Hlc::from_ms(ms), value)

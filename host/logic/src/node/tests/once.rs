@@ -200,3 +200,13 @@ fn the_items_of_one_key_apply_in_their_order_however_many_they_are() {
         assert!(timestamps.is_some_and(|all| all.len() == 1_000 && all.is_sorted()));
     }
 }
+
+#[test]
+fn a_retry_tells_a_client_that_may_not_read_nothing_about_its_guess() {
+    let (mut cluster, first) = first_attempt(0);
+    cluster.run(1, put("secret")).unwrap();
+    for guess in ["secret", "wrong"] {
+        let retry = Request { is_write_only: true, operation: put(guess).operation, ..retry_of(&first) };
+        assert_eq!(wait_for(&mut cluster, 2, retry).0, Err(OpError::Overtaken));
+    }
+}

@@ -40,7 +40,10 @@ impl Node {
         let now = self.check_coordinates(step.now)?;
         let keyspace = self.view.keyspace(key.keyspace)?;
         let (intent, value) = match &request.operation {
-            Operation::Put { value, .. } => (Intent::Put { value, keeps_ttl: request.keeps_ttl }, Some(value.clone())),
+            Operation::Put { value, .. } => {
+                let compared = (!request.is_write_only).then_some(value);
+                (Intent::Put { value: compared, keeps_ttl: request.keeps_ttl }, Some(value.clone()))
+            }
             Operation::Touch { .. } => (Intent::Touch, None),
             _ => (Intent::Delete, None),
         };

@@ -82,6 +82,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         retried: request.retried,
         may_be_first: request.may_be_first,
         last_seen: request.last_seen.map(|seen| seen.0),
+        is_write_only: request.is_write_only,
         first_arrived_ms: request.first_arrived_ms,
         restores: request.origin == Origin::Restore,
         undoes: request.origin == Origin::Undo,
@@ -157,6 +158,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         retried: wire.retried,
         may_be_first: wire.may_be_first,
         last_seen: wire.last_seen.map(Hlc),
+        is_write_only: wire.is_write_only,
         turn: Turn::Free,
         first_arrived_ms: wire.first_arrived_ms,
         origin: match (wire.restores, wire.undoes) {

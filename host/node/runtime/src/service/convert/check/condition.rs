@@ -62,12 +62,13 @@ impl Checker<'_> {
     /// returns its value only if that has at most `single_bytes_max` bytes.
     pub fn disclosure(self, request: &Request, single_bytes_max: usize) -> Disclosure {
         let keyspace = |key: &Key| self.state.keyspaces.get(&key.keyspace);
-        let enforced = self.permit.filter(|permit| permit.enforces());
-        let may_read = |key: &Key| {
-            enforced.is_none_or(|permit| keyspace(key).is_some_and(|found| permit.shows(Right::Read, &found.name)))
-        };
+        let may_read = |key: &Key| keyspace(key).is_some_and(|found| self.may_read(found));
         let has_gets = |key: &Key| keyspace(key).is_some_and(|found| found.kind().has(Feature::Get));
         Disclosure::of(request, single_bytes_max, may_read, has_gets)
+    }
+
+    pub(super) fn may_read(self, keyspace: &Keyspace) -> bool {
+        self.permit.is_none_or(|permit| !permit.enforces() || permit.shows(Right::Read, &keyspace.name))
     }
 }
 
