@@ -112,6 +112,12 @@ impl BatchOp {
         }
     }
 
+    /// Whether a later item of the same key waits for `item`.
+    #[must_use]
+    pub fn has_successor(&self, item: u32) -> bool {
+        self.successors.contains_key(&item)
+    }
+
     /// Records the reply to one write of the batch. Once all writes have a reply, returns the reply for the whole
     /// batch.
     pub fn replied(&mut self, mut item: u32, mut reply: Reply) -> Option<Reply> {

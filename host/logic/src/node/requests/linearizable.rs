@@ -76,7 +76,7 @@ impl Node {
             return Err(OpError::DataLost { keyspace: self.view.keyspace(keyspace)?.name.clone() });
         }
         if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. }) {
-            self.identify_write(step, &mut request);
+            self.identify_write(step, client.0, &mut request);
         }
         let is_owner = self.view.state.owners_of(partition, keyspace).read.contains(&self.view.me);
         let is_stored_read = matches!(request.operation, Operation::Get { .. }) && !self.needs_document(client.0, &key);

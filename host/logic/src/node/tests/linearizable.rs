@@ -5,6 +5,7 @@ mod offers;
 mod ranges;
 
 use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, LINEARIZABLE_LEVEL, Refusal};
+use crate::coordinator::retry::uuid_v7;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
@@ -15,7 +16,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::message::Message;
-use crate::protocol::operation::{Condition, Operation};
+use crate::protocol::operation::{Condition, Item, Operation};
 use crate::protocol::request::Request;
 use crate::protocol::timing::DiskDelay;
 use crate::testing::{LWW, formed, key, owners};
@@ -178,5 +179,24 @@ fn a_linearizable_keyspace_needs_its_level_majorities_and_fsyncs() {
         state.level = level;
         let refusal = state.apply(&Entry::CreateKeyspace { keyspace });
         assert!(matches!(&refusal, Err(Refusal::Invalid(message)) if message.contains(text)), "{refusal:?}");
+    }
+}
+
+#[test]
+fn the_retry_of_a_batch_applies_no_item_that_was_rejected_before_the_next_one() {
+    let mut register = Register::new();
+    let item = |value: &'static str, condition| Item {
+        key: register.key.clone(),
+        value: Some(value.into()),
+        context: None,
+        expires_ms: None,
+        condition,
+    };
+    let items = [item("a", Some(Condition::Present)), item("b", None)].into();
+    let request_id = Some(uuid_v7(register.cluster.now.wall_ms, 7));
+    let batch = Request { request_id, ..Request::new(Operation::Batch { items }) };
+    for retried in [false, true] {
+        let Ok(Answer::Batch { replies }) = register.run(0, Request { retried, ..batch.clone() }) else { panic!() };
+        assert!(matches!(replies[..], [Err(OpError::ConditionFailed { .. }), Ok(_)]), "{replies:?}");
     }
 }

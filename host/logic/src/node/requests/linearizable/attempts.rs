@@ -6,7 +6,7 @@
 use crate::coordinator::retry::{plausible_made_ms, uuid_v7};
 use crate::model::trail::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS};
 use crate::node::shared::clocks::CheckedTime;
-use crate::node::{Node, Step};
+use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::request::Request;
 
 /// A forwarded write that is older than this many milliseconds has probably been taken over meanwhile.
@@ -16,7 +16,7 @@ const ANY_AGE_MS: u64 = 1;
 
 impl Node {
     /// Prepares a write that comes directly from a client. Nodes repeat it by themselves, so it needs an id.
-    pub(super) fn identify_write(&mut self, step: &Step<'_>, request: &mut Request) {
+    pub(super) fn identify_write(&mut self, step: &Step<'_>, waiter: Waiter, request: &mut Request) {
         if request.request_id.is_none() {
             let random = [(); 2].map(|()| u128::from(self.serial.random_below(u64::MAX)));
             request.request_id = Some(uuid_v7(self.view.cluster_time(step.now).unix_ms(), random[0] << 64 | random[1]));
@@ -24,6 +24,13 @@ impl Node {
         // Without a time, a take-over counts as a client's retry. The key then decides by the request id alone.
         let now = self.view.check_clock(step.now).ok();
         request.first_arrived_ms = if request.retried { None } else { now.map(CheckedTime::unix_ms) };
+        // A key remembers the rejection only of a write that may have a copy. Without that, a retry of the batch could
+        // apply this item after the next one.
+        if let Waiter::Item { batch, item } = waiter
+            && let Some(Op { kind: OpKind::Batch(op), .. }) = self.ops.get(&batch)
+        {
+            request.retried |= op.has_successor(item);
+        }
     }
 
     /// Classifies the copy of a write that this node is about to coordinate.
