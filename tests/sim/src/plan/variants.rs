@@ -346,6 +346,10 @@ impl Plan {
         let has_capacity = self.limits.operations_max == Limits::default().operations_max;
         if has_capacity && rng.chance(WATCHED_PERCENT) {
             self.watched = true;
+            // Below this level, a watcher keeps the siblings that it has got during a quarantine.
+            if self.workload == Workload::Unions && self.first_level() < mks_logic::cluster::WATCH_RESET_LEVEL {
+                self.faults = self.faults.without(FaultSet::default().with(Fault::Quarantine));
+            }
             self.limits.change_log_bytes_max = rng.pick(&[200, 1_000, 1 << 20]);
             self.limits.page_records_max = rng.pick(&[1, 2, 1_000]);
         }
