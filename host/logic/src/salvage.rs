@@ -5,6 +5,8 @@
 
 mod readable;
 pub mod withheld;
+pub mod order;
+pub mod turn;
 #[cfg(test)]
 mod tests;
 

@@ -16,7 +16,7 @@ use mks_logic::cluster::RebuildScope;
 use mks_sandbox::{Sandbox, SandboxOptions};
 use mks_server::adapters::{self, Chosen};
 use mks_settings::{Config, Flag, Sources};
-use mks_store::rebuild::Order;
+use mks_store::rebuild::order;
 use mks_store::{Difference, Engine, Migrated, Options, Stack, SwapProgress, TableCompared, TableDigest, Verified};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -132,7 +132,7 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
         let hint = "name the node's configuration with --config";
         check_from(&adapters.stack(&options), found).context(hint)?;
     }
-    let had_order = Order::read(&options.directory).is_some();
+    let had_order = order::read(&options.directory).is_some();
     mks_server::order_by_hand(&config, &options)?;
     let bar = progress("copying", None);
     let copied = mks_store::rebuild::copy(&options, &adapters, &mut |entries| {
@@ -141,7 +141,7 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
     });
     bar.finish_and_clear();
     if copied.is_err() && !had_order {
-        Order::withdraw(&options.directory)
+        order::withdraw(&options.directory)
             .context("the copy has failed, and the file that requests the rebuild can't be removed")?;
     }
     let copied =

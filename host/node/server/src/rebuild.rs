@@ -1,32 +1,33 @@
-//! Decides when this node rebuilds its store, and tells the cluster what the new store lacks.
+//! Gathers the facts from which [`Order`] decides about a rebuild, and tells the cluster what the new store lacks.
 //!
 //! A process never rebuilds the store that it has open. It writes an order, and ends with [`Restart`].
 //! `docs/design/rebuilds.md` describes all steps.
 
-mod brakes;
-mod turn;
+mod history;
 
 use super::ending::{Expelled, Insecure, Restart};
 use anyhow::{Context as _, anyhow};
-use brakes::Brake;
 use mks_epoch_log::{EpochLog as _, ProposeError, RaftLog, StartError, Wire};
-use mks_logic::cluster::{RebuildScope, State};
+use mks_format::warning::Code;
+use mks_logic::cluster::{Entry, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Store, StoreError};
+use mks_logic::salvage::order::{Brake, Failure, Health, Order};
+use mks_logic::salvage::turn::{Peers, Turn};
 use mks_logic::salvage::{Salvage, Sifted};
 use mks_os::clock::wall_ms;
 use mks_os::lifecycle::Lifecycle;
 use mks_runtime::service::handle::Handle;
 use mks_settings::Config;
-use mks_store::rebuild::{Order, damaged_stores, remove_damaged_stores};
+use mks_store::rebuild::{check_space, damaged_stores, order, remove_damaged_stores};
 use mks_store::{Engine, OpenError, Options};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
-use turn::Turn;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -40,8 +41,21 @@ pub(super) struct Rebuilder {
     lifecycle: Arc<Lifecycle>,
 }
 
-fn requested(is_outdated: bool) -> Order {
-    Order { reason: "an operator has asked for it".into(), is_requested: true, is_outdated }
+/// Why a rebuild does not begin.
+#[derive(Debug, thiserror::Error)]
+enum Held {
+    #[error(transparent)]
+    Brake(#[from] Brake),
+    #[error("The node can't be rebuilt, because the `memory` engine has no files. Replace the node")]
+    InMemory,
+    #[error(
+        "The rebuild waits for disk space: {0}. Free some space, or give the node an empty disk and run `mks node rebuild`"
+    )]
+    NoSpace(OpenError),
+    #[error("The file that requests the rebuild can't be written: {0}. Check the disk")]
+    Unwritable(io::Error),
+    #[error("The rebuild waits for the epoch log: {0}")]
+    NoTurn(ProposeError),
 }
 
 /// Orders the rebuild of a stopped node's store. The caller holds the lock of the data directory.
@@ -50,41 +64,43 @@ fn requested(is_outdated: bool) -> Order {
 /// If the cluster's level or the free space allows no rebuild, or the order can't be written.
 pub fn order_by_hand(config: &Config, store: &Options) -> anyhow::Result<()> {
     let directory = &store.directory;
-    mks_epoch_log::stored_state(&config.node.data_dir).map_or(Ok(()), |state| state.check_can_rebuild())?;
+    let state = mks_epoch_log::stored_state(&config.node.data_dir);
+    state.as_deref().map_or(Ok(()), State::check_can_rebuild)?;
     if directory.exists() {
-        mks_store::rebuild::check_space(store)?;
+        check_space(store)?;
     }
-    let order = requested(Order::read(directory).is_some_and(|earlier| earlier.is_outdated));
-    let written = brakes::record(&config.node.data_dir, &order).and_then(|()| order.write(directory));
+    let order = Order::by_hand(state.as_deref(), config.node.id, order::read(directory).as_ref());
+    let written = history::record(&config.node.data_dir, &order).and_then(|()| order::write(&order, directory));
     written.with_context(|| format!("can't write to {}", directory.display()))
 }
 
-/// The damage that has made a start fail, and whether the store is outdated although it passes its own checks.
-fn damage_in(error: &anyhow::Error) -> Option<(String, bool)> {
-    if let Some(OpenError::Corrupt { why, .. }) = error.downcast_ref() {
-        return Some((why.clone(), false));
-    }
-    match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(StoreError::Corrupt(why)), _) | (_, Some(StartError::Store(StoreError::Corrupt(why)))) => {
-            Some((why.clone(), true))
-        }
-        _ => None,
+/// The members that are alive and linked with this node, apart from itself.
+fn linked_peers(handle: &Handle) -> Vec<NodeId> {
+    handle.view.load().peers.iter().filter(|peer| peer.alive && peer.linked).map(|peer| peer.node).collect()
+}
+
+fn health(handle: &Handle, state: &State) -> Health {
+    let linked = linked_peers(handle);
+    Health {
+        damage: handle.store_stats().damage,
+        blocks_rebuilds: handle.view.load().scrub.stats.needs_rebuild,
+        is_accepted_by_all: state.members.keys().all(|node| *node == handle.node || linked.contains(node)),
     }
 }
 
-/// The rebuild that a running node needs.
-fn due_order(handle: &Handle, state: &State) -> Option<Order> {
-    if state.rebuilds.requested.contains(&handle.node) {
-        return Some(requested(false));
+async fn peers(handle: &Handle, state: &State) -> Peers {
+    let linked = linked_peers(handle);
+    let is_down = |node: &NodeId| state.has_living(*node) && !linked.contains(node);
+    let down = handle.view.load().peers.iter().map(|peer| peer.node).find(is_down);
+    let mut warnings = Vec::new();
+    if let Some(other) = state.rebuilds.others_at_work(handle.node).next().and_then(|node| state.members.get(&node)) {
+        warnings = handle.reports.report(&other.addresses.peer).await.map(|report| report.warnings).unwrap_or_default();
     }
-    let scrubbed = || {
-        turn::blocks_rebuilds(handle)
-            .then(|| "a damaged record can't be restored, because no other replica is complete".to_owned())
-    };
-    // A crash may have come between the turn and its order.
-    let interrupted = || state.rebuilds.turns.contains(&handle.node).then(|| "a rebuild was interrupted".to_owned());
-    let reason = handle.store_stats().damage.or_else(scrubbed).or_else(interrupted)?;
-    Some(Order { reason, is_requested: false, is_outdated: false })
+    Peers {
+        down,
+        is_rebuild_failing: warnings.iter().any(|warning| warning.code == Code::MoveFails.word()),
+        is_rebuild_blocked: handle.view.load().scrub.stats.needs_rebuild,
+    }
 }
 
 impl Rebuilder {
@@ -110,60 +126,67 @@ impl Rebuilder {
         spawn_blocking(move || work(&this)).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
-    fn write_order(&self, order: &Order) -> Result<Restart, Brake> {
-        let written = brakes::record(&self.data_dir, order).and_then(|()| order.write(&self.store.directory));
-        written.map_err(Brake::Unwritable)?;
+    fn check(&self, order: &Order, state: Option<&State>) -> Result<(), Held> {
+        if self.store.engine == Engine::Memory {
+            return Err(Held::InMemory);
+        }
+        order.check(state, self.node, &history::times_ms(&self.data_dir), wall_ms())?;
+        check_space(&self.store).map_err(Held::NoSpace)
+    }
+
+    fn write_order(&self, order: &Order) -> Result<Restart, Held> {
+        let written = history::record(&self.data_dir, order).and_then(|()| order::write(order, &self.store.directory));
+        written.map_err(Held::Unwritable)?;
         warn!(reason = order.reason, "this node restarts to rebuild its store");
         Ok(Restart)
     }
 
-    /// Orders a rebuild if the node has failed because its store is damaged, or was refused although an operator has
-    /// asked for one. Returns the error with which the process ends.
+    /// Orders a rebuild if one can help against `error`. Returns the error with which the process ends.
     pub(super) async fn after_failure(&self, error: anyhow::Error, wire: &dyn Wire) -> anyhow::Error {
         if error.is::<Restart>() || error.is::<Insecure>() || self.directory().is_none() {
             return error;
         }
+        let Some(failure) = self.failure_of(&error).await else { return error };
         let state = self.on_disk(|this| mks_epoch_log::stored_state(&this.data_dir)).await;
-        let is_refused =
-            error.is::<Expelled>() || matches!(error.downcast_ref(), Some(StartError::ClusterExists { .. }));
-        let order = match is_refused {
-            true => self.order_after_refusal(wire, state.as_deref()).await,
-            false => self.order_after_damage(&error).await,
+        let is_requested = mks_epoch_log::is_rebuild_requested(wire, self.node, &self.seeds, state.as_deref()).await;
+        let is_refused = matches!(failure, Failure::Refusal(_));
+        let text = match &failure {
+            Failure::Damage(why) | Failure::WrongContent(why) => format!("the store is damaged: {why}"),
+            Failure::Store { .. } | Failure::Refusal(_) => error.to_string(),
         };
-        let Some(mut order) = order else { return error };
-        // A request releases the brakes.
-        order.is_requested = is_refused || self.is_requested(wire, state.as_deref()).await;
-        let failure = if is_refused { error.to_string() } else { format!("the store is damaged: {}", order.reason) };
+        let Some(order) = Order::after(failure, is_requested, state.as_deref(), self.node) else { return error };
         let ordered = self.on_disk(move |this| {
-            brakes::check(this.node, &this.data_dir, &this.store, state.as_deref(), &order)?;
+            this.check(&order, state.as_deref())?;
             if is_refused {
-                mks_epoch_log::forget_vote(&this.data_dir).map_err(Brake::Unwritable)?;
+                mks_epoch_log::forget_vote(&this.data_dir).map_err(Held::Unwritable)?;
             }
             this.write_order(&order)
         });
-        ordered.await.map_or_else(|brake| anyhow!("{failure}. {brake}"), Into::into)
+        ordered.await.map_or_else(|held| anyhow!("{text}. {held}"), Into::into)
     }
 
-    async fn is_requested(&self, wire: &dyn Wire, state: Option<&State>) -> bool {
-        mks_epoch_log::is_rebuild_requested(wire, self.node, &self.seeds, state).await
-    }
-
-    async fn order_after_refusal(&self, wire: &dyn Wire, state: Option<&State>) -> Option<Order> {
-        let salvage = self.on_disk(|this| Salvage::read(&*this.lifecycle.opened.get()?.store).ok()?).await;
-        let is_requested = match salvage {
-            // A second rebuild would be refused in the same way.
-            Some(Salvage { scope: RebuildScope::Everything, .. }) => false,
-            Some(Salvage { is_requested: true, .. }) => true,
-            _ => self.is_requested(wire, state).await,
-        };
-        is_requested.then(|| requested(true))
-    }
-
-    async fn order_after_damage(&self, error: &anyhow::Error) -> Option<Order> {
+    /// Classifies the error with which the node has ended. `None` if it has nothing to do with the store.
+    async fn failure_of(&self, error: &anyhow::Error) -> Option<Failure> {
+        if error.is::<Expelled>() || matches!(error.downcast_ref(), Some(StartError::ClusterExists { .. })) {
+            let salvage = self.on_disk(|this| Salvage::read(&*this.lifecycle.opened.get()?.store).ok()?);
+            return Some(Failure::Refusal(salvage.await));
+        }
         let found = self
             .on_disk(|Self { lifecycle, .. }| lifecycle.opened.get()?.store.find_damage(&|| !lifecycle.is_draining()));
-        let (reason, is_outdated) = found.await.map(|reason| (reason, false)).or_else(|| damage_in(error))?;
-        (!self.lifecycle.is_draining()).then_some(Order { reason, is_requested: false, is_outdated })
+        let of_log = if let Some(StartError::Store(error)) = error.downcast_ref() { Some(error) } else { None };
+        let failure = match (found.await, error.downcast_ref(), of_log.or(error.downcast_ref())) {
+            (Some(why), ..) => Failure::Damage(why),
+            (_, Some(OpenError::Corrupt { why, .. }), _) => Failure::Damage(why.clone()),
+            (.., Some(StoreError::Corrupt(why))) => Failure::WrongContent(why.clone()),
+            (_, Some(OpenError::Io { .. }), _) | (.., Some(StoreError::Io(_))) => {
+                let is_new = |Self { store: Options { directory, .. }, .. }: &Self| {
+                    order::read(directory).is_some() || !damaged_stores(directory).is_empty()
+                };
+                Failure::Store { is_new: self.on_disk(is_new).await }
+            }
+            _ => return None,
+        };
+        (!self.lifecycle.is_draining()).then_some(failure)
     }
 
     /// Reports what a new store lacks, and withholds the records that it must not serve.
@@ -199,7 +222,7 @@ impl Rebuilder {
     /// Watches a running node until it has ordered a rebuild. Also deletes the stores that are no longer needed.
     pub(super) async fn until_due(&self, handle: &Handle) -> Restart {
         let mut has_damaged_stores = !self.on_disk(|this| damaged_stores(&this.store.directory)).await.is_empty();
-        let mut turn = Turn::default();
+        let (mut turn, began) = (Turn::default(), Instant::now());
         loop {
             sleep(CHECK_EVERY).await;
             let state = handle.state.load_full();
@@ -207,13 +230,13 @@ impl Rebuilder {
                 has_damaged_stores = false;
                 self.remove_damaged_stores().await;
             }
-            let outcome = match due_order(handle, &state) {
+            let outcome = match Order::due(&state, self.node, health(handle, &state)) {
                 Some(order) if !self.lifecycle.is_draining() => {
-                    self.order_in_turn(handle, state, order, &mut turn).await.map(Some)
+                    self.order_in_turn(handle, state, order, (&mut turn, began)).await.map(Some)
                 }
                 _ => Ok(None),
             };
-            let held = outcome.as_ref().err().map(|brake| Arc::new(brake.to_string()));
+            let held = outcome.as_ref().err().map(|held| Arc::new(held.to_string()));
             if let (Some(why), None) = (&held, self.lifecycle.rebuild_held.swap(held.clone())) {
                 warn!("{why}");
             }
@@ -237,13 +260,18 @@ impl Rebuilder {
         handle: &Handle,
         state: Arc<State>,
         order: Order,
-        turn: &mut Turn,
-    ) -> Result<Restart, Brake> {
+        (turn, began): (&mut Turn, Instant),
+    ) -> Result<Restart, Held> {
         let (known, mut checked) = (Arc::clone(&state), order.clone());
         // The other members wait for a node that has its turn, so only a lack of space may hold it back.
         checked.is_requested |= state.rebuilds.turns.contains(&self.node);
-        self.on_disk(move |this| brakes::check(this.node, &this.data_dir, &this.store, Some(&known), &checked)).await?;
-        turn.take(handle, &state, order.is_requested).await?;
+        self.on_disk(move |this| this.check(&checked, Some(&known))).await?;
+        let peers = peers(handle, &state).await;
+        if let Some(change) =
+            turn.take(&state, self.node, order.is_requested, peers, began.elapsed().as_micros() as u64)?
+        {
+            handle.epoch_log.propose(Entry::Rebuild { change }).await.map_err(Held::NoTurn)?;
+        }
         self.on_disk(move |this| this.write_order(&order)).await
     }
 }

@@ -3,10 +3,8 @@
 //! An [`Order`] lies in the store that it is for, and leaves with it. The copy is made in `building/`, and is complete
 //! once it is named `salvaged/`. A start after a crash goes on from there, or begins again.
 
-mod order;
+pub mod order;
 mod source;
-
-pub use order::Order;
 
 use crate::adapters::chain::AdaptedStore;
 use crate::adapters::stack::{Adapters, OpenRequest};
@@ -18,6 +16,7 @@ use crate::space::{SpaceClass, SpaceMonitor};
 use crate::{files, migration, shadow};
 use mks_logic::port::StoreError;
 use mks_logic::salvage::Salvage;
+use mks_logic::salvage::order::Order;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -64,7 +63,7 @@ pub fn copy(
     goes_on: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<Copied>, OpenError> {
     let home = StoreDirectory { directory: &options.directory };
-    let Some(order) = Order::read(home.directory) else { return Ok(None) };
+    let Some(order) = order::read(home.directory) else { return Ok(None) };
     let _lock = home.lock()?;
     if home.exists(&home.salvaged())? {
         return Ok(None);
@@ -72,7 +71,7 @@ pub fn copy(
     let asked = OpenRequest { options, adapters };
     migration::remove_building(&home)?;
     check_space(options)?;
-    let (old, condition) = source::open(&home, asked, order.is_outdated)?;
+    let (old, condition) = source::open(&home, asked, &order)?;
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve(options) / 2);
     let mut entries = 0;
     let mut progress = |copied| {

@@ -14,6 +14,7 @@ use crate::options::{Engine, Options};
 use bytes::Bytes;
 use mks_logic::port::{Read, StoreError, Table, Visit};
 use mks_logic::salvage::Condition;
+use mks_logic::salvage::order::Order;
 use std::fs;
 use std::io;
 
@@ -24,24 +25,29 @@ pub(super) struct Source(Box<dyn Read>);
 pub(super) fn open(
     home: &StoreDirectory<'_>,
     asked: OpenRequest<'_>,
-    is_outdated: bool,
+    order: &Order,
 ) -> Result<(AdaptedStore<Source>, Condition), OpenError> {
-    let marker = unless_corrupt(home.marker(&home.live()))?;
+    let marker = unless_damaged(home.marker(&home.live()), order)?;
     // The configuration is the best guess for a lost marker. If it is wrong, no record passes its checksum.
     let guessed = StoreMarker::new(asked.stack(), asked.options.memtable());
     let used = marker.as_ref().unwrap_or(&guessed);
     let chain = chain_of(home, &used.stack, asked)?;
-    let start = |marker| unless_corrupt(home.start(&home.live(), marker, asked.options));
+    let start = |marker| unless_damaged(home.start(&home.live(), marker, asked.options), order);
     let (engine, condition): (Box<dyn Read>, _) = match marker.as_ref().map(start).transpose()?.flatten() {
-        Some((engine, _)) => (engine, if is_outdated { Condition::Outdated } else { Condition::Exact }),
+        Some((engine, _)) => (engine, if order.is_outdated { Condition::Outdated } else { Condition::Exact }),
         None => (remains(home, &used.override_options(asked.options))?, Condition::Outdated),
     };
     Ok((AdaptedStore::new(Source(engine), chain), condition))
 }
 
-fn unless_corrupt<T>(outcome: Result<T, OpenError>) -> Result<Option<T>, OpenError> {
+/// An operator's request lets any failure of the files count as damage. A lack of rights still ends [`remains`].
+fn unless_damaged<T>(outcome: Result<T, OpenError>, order: &Order) -> Result<Option<T>, OpenError> {
     match outcome {
         Err(OpenError::Corrupt { .. }) => Ok(None),
+        Err(OpenError::Io { why, .. }) if order.is_requested => {
+            tracing::warn!("the store does not open, so its files are read directly: {why}");
+            Ok(None)
+        }
         other => other.map(Some),
     }
 }

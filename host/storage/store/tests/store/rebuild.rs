@@ -11,7 +11,8 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{Change, Durability, Table};
 use mks_logic::salvage::Salvage;
-use mks_store::rebuild::{self, Order};
+use mks_logic::salvage::order::Order;
+use mks_store::rebuild;
 use mks_store::{Adapters, Engine, Options, open};
 use std::fs;
 use std::path::Path;
@@ -43,7 +44,8 @@ fn fill(options: &Options) {
 }
 
 fn order(directory: &Path) {
-    Order { reason: "a test".into(), is_requested: false, is_outdated: false }.write(directory).unwrap();
+    let order = Order { reason: "a test".into(), is_requested: false, is_outdated: false };
+    rebuild::order::write(&order, directory).unwrap();
 }
 
 /// Opens a rebuilt store, checks its records, and returns their number.
