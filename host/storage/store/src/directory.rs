@@ -131,6 +131,20 @@ impl StoreDirectory<'_> {
         marker: &StoreMarker,
         options: &Options,
     ) -> Result<(Box<dyn Native>, Beacons), OpenError> {
+        // A start reads and writes, and engines don't tell which of the two has failed. Reading the files tells.
+        self.start_and_check(store_path, marker, options).map_err(|error| {
+            let may_be_damage = matches!(error, OpenError::Io { .. });
+            let damage = may_be_damage.then(|| files::unreadable_sector(store_path, &|| true)).flatten();
+            damage.map_or(error, |why| self.store_error(StoreError::Corrupt(why)))
+        })
+    }
+
+    fn start_and_check(
+        &self,
+        store_path: &Path,
+        marker: &StoreMarker,
+        options: &Options,
+    ) -> Result<(Box<dyn Native>, Beacons), OpenError> {
         let engine_path = store_path.join("engine");
         let beacons = Beacons::open(&store_path.join(Beacons::FILE)).map_err(|e| self.io(&e))?;
         if let Some(synced_at) = beacons.synced_before_crash() {

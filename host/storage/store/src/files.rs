@@ -17,6 +17,11 @@ const BLOCK_BYTES: u64 = 512;
 /// The lifetime of a cached directory size, as a multiple of the time that measuring the size took.
 const REUSE_FACTOR: u32 = 100;
 
+/// Reads all files below `directory`, while `goes_on` returns true. Returns the damage, if a sector is unreadable.
+pub(crate) fn unreadable_sector(directory: &Path, goes_on: &dyn Fn() -> bool) -> Option<String> {
+    mks_sectors::find_unreadable(directory, goes_on).map(|path| format!("{} has an unreadable sector", path.display()))
+}
+
 /// Makes the entries of `directory` durable with an fsync.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()

@@ -8,6 +8,7 @@ pub(crate) use health::DiskState;
 
 use crate::engine::reclaim::Reclaimer;
 use crate::engine::{Engine, KEYS_END};
+use crate::files;
 use crate::shadow::{Shadow, ShadowSetup};
 use crate::space::SpaceClass;
 use bytes::Bytes;
@@ -22,6 +23,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use writer::Writer;
+
+/// How many further keys the repeat of a failed scan reads at least.
+const REPEAT_MARGIN: u64 = 64;
 
 /// Implements [`Store`] on top of an engine, and adds the behaviour that all engines share.
 pub(crate) struct GuardedStore {
@@ -49,9 +53,10 @@ impl GuardedStore {
 
     /// The first damage that a read or a compaction has met.
     fn damage(&self) -> Option<String> {
-        self.writer.health.damage().or_else(|| match self.reclaimer.stats().failure {
+        let of_reads = self.writer.health.damage().or_else(|| self.writer.engine.damage());
+        of_reads.or_else(|| match self.reclaimer.stats().failure {
             Some(StoreError::Corrupt(why)) => Some(why),
-            _ => None,
+            _ => self.reclaimer.damage(),
         })
     }
 
@@ -137,6 +142,8 @@ impl Store for GuardedStore {
                 StoreError::Corrupt(_) => Err(failure),
                 _ => Table::ALL.into_iter().try_for_each(|table| engine.scan(table, &[], None, &mut visit)),
             }));
+            // A compaction also reads what no scan meets, such as the deleted values in a blob file.
+            return self.damage().or_else(|| files::unreadable_sector(engine.directory()?, goes_on));
         }
         self.damage()
     }
@@ -162,26 +169,44 @@ impl Store for GuardedStore {
     }
 }
 
-/// A state of the engine. Its reads fail after the store has stopped, and record the damage that they meet.
+/// A state of the engine. Its reads fail after the store has stopped, and record the damage that they meet twice.
 struct GuardedView<'a, V> {
     health: &'a Health,
     view: V,
+}
+
+impl<V> GuardedView<'_, V> {
+    /// Runs a scan. If it meets damage, it is repeated to beyond that place, without the visitor.
+    fn visit(&self, scan: impl Fn(Visit<'_>) -> Result<(), StoreError>, visit: Visit<'_>) -> Result<(), StoreError> {
+        self.health.check()?;
+        let mut visited = 0_u64;
+        let scanned = scan(&mut |key, value| {
+            visited += 1;
+            visit(key, value)
+        });
+        let Err(StoreError::Corrupt(why)) = scanned else { return scanned };
+        // Writes may have added keys before that place.
+        let mut left = 0..2 * visited + REPEAT_MARGIN;
+        self.health.observe(scan(&mut |_, _| left.next().map_or(Break(()), |_| Continue(()))))?;
+        Err(StoreError::Io(format!("a read has failed once: {why}")))
+    }
 }
 
 impl<V: Deref<Target: Read>> Read for GuardedView<'_, V> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.health.check()?;
         let is_stored_key = !key.is_empty() && key < KEYS_END;
-        if is_stored_key { self.health.observe(self.view.get(table, key)) } else { Ok(None) }
+        match if is_stored_key { self.view.get(table, key) } else { Ok(None) } {
+            Err(StoreError::Corrupt(_)) => self.health.observe(self.view.get(table, key)),
+            read => read,
+        }
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.health.check()?;
-        self.health.observe(self.view.scan(table, start, end, visit))
+        self.visit(|visit| self.view.scan(table, start, end, visit), visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.health.check()?;
-        self.health.observe(self.view.scan_back(table, start, end, visit))
+        self.visit(|visit| self.view.scan_back(table, start, end, visit), visit)
     }
 }

@@ -91,6 +91,9 @@ impl StoreMarker {
             (_, Err(e)) if e.kind() == io::ErrorKind::NotFound => {
                 return Err(corrupt("its marker file is missing".into()));
             }
+            (_, Err(e)) if mks_sectors::is_unreadable(e) => {
+                return Err(corrupt(format!("its marker file has an unreadable sector: {e}")));
+            }
             (_, Err(e)) => return Err(OpenError::Io { directory: directory.to_owned(), why: e.to_string() }),
         };
         let format = lines(body).get("format").and_then(|format| format.parse().ok());

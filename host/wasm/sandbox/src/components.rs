@@ -175,13 +175,14 @@ fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Reads a file and verifies its hash. On a mismatch, deletes the file and returns `None`.
+/// Reads a file and verifies its hash. On a mismatch or an unreadable sector, deletes the file and returns `None`.
 fn read_verified(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
-    let Some(bytes) = if_exists(fs::read(path))? else { return Ok(None) };
-    if blake3::hash(&bytes) == blake3::Hash::from(hash.0) {
-        return Ok(Some(bytes));
-    }
-    tracing::warn!(file = %path.display(), "a component does not match its content hash, and is removed");
+    let damage = match if_exists(mks_sectors::read_twice(|| fs::read(path))) {
+        Err(error) if mks_sectors::is_unreadable(&error) => "has an unreadable sector",
+        Ok(Some(bytes)) if blake3::hash(&bytes) != blake3::Hash::from(hash.0) => "does not match its content hash",
+        read => return read,
+    };
+    tracing::warn!(file = %path.display(), "a component {damage}, and is removed");
     fs::remove_file(path)?;
     Ok(None)
 }

@@ -117,9 +117,21 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, UnfitFileError>
     if metadata.len() > bytes_max {
         return Ok(Err(too_large));
     }
-    let mut content = Vec::with_capacity(metadata.len() as usize);
-    File::open(path)?.take(bytes_max).read_to_end(&mut content)?;
-    Ok(Ok(content.into()))
+    let read = || {
+        let mut content = Vec::with_capacity(metadata.len() as usize);
+        File::open(path)?.take(bytes_max).read_to_end(&mut content).map(|_| content)
+    };
+    match mks_sectors::read_twice(read) {
+        // A file server that is away may fail all calls with the same code.
+        Err(error) if mks_sectors::is_unreadable(&error) && is_listable(path.parent().unwrap_or(path)) => {
+            Ok(Err(|path| Error::damaged(path, "it has an unreadable sector")))
+        }
+        read => read.map(|content| Ok(content.into())),
+    }
+}
+
+fn is_listable(folder: &Path) -> bool {
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some_and(|entry| entry.is_ok()))
 }
 
 /// Lists the files of `folder` and of its direct subfolders. Follows no link.

@@ -12,6 +12,7 @@ use crate::space::SpaceMonitor;
 use bytes::Bytes;
 use compaction::{Compaction, TableUsage};
 use mks_logic::port::{Batch, Change, EngineMemory, Read, StoreError, Table};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -79,6 +80,16 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// still come from damage.
     fn background_failure(&self) -> Option<StoreError> {
         self.check().err()
+    }
+
+    /// The damage that the engine has met in its own background work, or that no error of a call tells.
+    fn damage(&self) -> Option<String> {
+        None
+    }
+
+    /// The directory with the engine's files. `None` for the engine in memory.
+    fn directory(&self) -> Option<&Path> {
+        None
     }
 
     /// Takes a snapshot. If a batch is being written concurrently, the snapshot may contain a part of it.

@@ -7,11 +7,13 @@
 
 use super::Engine;
 use super::compaction::{BlobUsage, CloseSignal, Compaction, CompactionPlan, TableUsage};
+use crate::files;
 use crate::space::SpaceMonitor;
 use mks_logic::port::{FreeSpace, ReclaimStats, StoreError, Table};
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -71,6 +73,8 @@ struct ReclaimerShared {
     state: Mutex<ReclaimerState>,
     closing: Arc<CloseSignal>,
     yielded_percent: Arc<AtomicU8>,
+    /// The unreadable sector at which a compaction has failed. It may hold only deleted data, which no read meets.
+    damage: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -104,6 +108,10 @@ impl Reclaimer {
             thread.ok()
         });
         Self { engine, shared, thread }
+    }
+
+    pub(crate) fn damage(&self) -> Option<String> {
+        self.shared.damage.get().cloned()
     }
 
     pub(crate) fn note_garbage(&self, bytes: u64) {
@@ -363,6 +371,11 @@ impl ReclaimWorker {
             Ok(()) => tracing::debug!(engine, freed, tables = ?compaction.plan.tables, "a compaction has ended"),
             Err(_) if self.shared.closing.wait(Duration::ZERO) => {}
             Err(e) => tracing::warn!(engine, "a compaction failed, so the space of deleted data is not freed yet: {e}"),
+        }
+        if let (Err(StoreError::Io(_)), Some(directory)) = (&outcome, self.engine.directory())
+            && let Some(damage) = files::unreadable_sector(directory, &|| !self.shared.closing.wait(Duration::ZERO))
+        {
+            self.shared.damage.get_or_init(|| damage);
         }
         if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
             self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);

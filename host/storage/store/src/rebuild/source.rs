@@ -8,6 +8,7 @@ use crate::engine::{Engine as Native, OpenMode};
 use crate::engines::fjall::Remains;
 use crate::engines::memory::Memory;
 use crate::error::OpenError;
+use crate::files;
 use crate::marker::StoreMarker;
 use crate::migration::chain_of;
 use crate::options::{Engine, Options};
@@ -52,7 +53,8 @@ fn unless_damaged<T>(outcome: Result<T, OpenError>, order: &Order) -> Result<Opt
     }
 }
 
-/// Lets the engine read links to its files, among them those that a failed start has deleted.
+/// Lets the engine read links to its files, among them those that a failed start has deleted. Engines skip wrong bytes,
+/// but stop at a failed read. So they get zeros for each unreadable sector.
 fn remains(home: &StoreDirectory<'_>, options: &Options) -> Result<Box<dyn Read>, OpenError> {
     let live = home.live();
     let links = live.join("links");
@@ -62,7 +64,13 @@ fn remains(home: &StoreDirectory<'_>, options: &Options) -> Result<Box<dyn Read>
         }
         fs::create_dir(&links)?;
         let sources = ["kept", "engine"].map(|name| live.join(name));
-        sources.iter().filter(|source| source.is_dir()).try_for_each(|source| link_missing(source, &links))
+        sources.iter().filter(|source| source.is_dir()).try_for_each(|source| link_missing(source, &links))?;
+        let mut paths = Vec::from_iter(Some(live.join("cut")));
+        files::walk(&links, &mut |entry| {
+            paths.push(entry.path());
+            Ok(())
+        })?;
+        paths.iter().filter(|path| path.is_file()).try_for_each(|path| mks_sectors::zero_unreadable(path))
     };
     link().map_err(|e| home.io(&e))?;
     if options.engine == Engine::Fjall {

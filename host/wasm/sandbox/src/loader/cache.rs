@@ -164,12 +164,23 @@ impl NativeCodeCache {
         let text = match fs::read_to_string(&self.record) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => DirectoryHashes::of(Path::new(""))?.to_text(),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || mks_sectors::is_unreadable(&error) => {
+                String::new()
+            }
             Err(error) => return Err(error),
         };
         let recorded = DirectoryHashes::from_text(&text).unwrap_or_default();
         let mut removed = remove_unrecorded(&self.native, &recorded)?;
-        let found = DirectoryHashes::of(&self.native)?;
+        let found = loop {
+            match DirectoryHashes::of(&self.native) {
+                Ok(found) => break found,
+                Err(error) => {
+                    let unreadable = mks_sectors::find_unreadable(&self.native, &|| true).ok_or(error)?;
+                    fs::remove_file(&unreadable)?;
+                    removed.extend(unreadable.file_name().map(|name| name.to_string_lossy().into_owned()));
+                }
+            }
+        };
         for (name, hash) in &found.files {
             if recorded.files.get(name) != Some(hash) {
                 fs::remove_file(self.native.join(name))?;

@@ -12,8 +12,8 @@ use std::mem::take;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Maximum length of a file name that a plugin may use, bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -39,6 +39,8 @@ pub(crate) struct PluginDirectory {
     synced_ticket: AtomicU64,
     /// Whether an fsync has failed. Never cleared, because a second fsync could succeed although the data is lost.
     has_failed: AtomicBool,
+    /// The first unreadable sector. The plugin gets only a generic error, so it can't report that as damage.
+    damage: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -183,7 +185,12 @@ impl PluginDirectory {
             syncing: Mutex::default(),
             synced_ticket: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
+            damage: OnceLock::new(),
         })
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        self.damage.get().cloned()
     }
 
     fn opened(&self, name: &str) -> Result<Arc<OpenFile>, FileError> {
@@ -338,7 +345,12 @@ impl Files for PluginDirectory {
             return Err(FileError::NotFound);
         }
         let mut bytes = vec![0; length as usize];
-        opened.file.read_exact_at(&mut bytes, offset).map_err(|e| file_error("read", name, &e))?;
+        mks_sectors::read_twice(|| opened.file.read_exact_at(&mut bytes, offset)).map_err(|e| {
+            if mks_sectors::is_unreadable(&e) {
+                self.damage.get_or_init(|| format!("the engine's file {name} has an unreadable sector: {e}"));
+            }
+            file_error("read", name, &e)
+        })?;
         Ok(bytes)
     }
 

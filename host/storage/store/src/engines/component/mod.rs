@@ -135,6 +135,14 @@ impl Engine for Component {
         self.failure.check()
     }
 
+    fn damage(&self) -> Option<String> {
+        self.plugin.files.damage()
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.directory)
+    }
+
     fn view(&self) -> Box<dyn Read + Send + '_> {
         self.plugin.view()
     }

@@ -191,7 +191,7 @@ impl Fjall {
         let snapshot = self.database.snapshot();
         catch_corruption(|| {
             for entry in snapshot.range::<&[u8], _>(self.tables.of(table), start..end) {
-                if visit(&entry.key().map_err(|e| read_error(&e))?).is_break() {
+                if visit(&entry.key().map_err(|e| failed_read(&e))?).is_break() {
                     break;
                 }
             }
@@ -306,6 +306,16 @@ fn read_error(e: &fjall::Error) -> StoreError {
     }
 }
 
+/// Like [`read_error`], for a call that only reads. Other calls may have failed in a write.
+fn failed_read(e: &fjall::Error) -> StoreError {
+    match e {
+        fjall::Error::Io(e) | fjall::Error::Storage(LsmError::Io(e)) if mks_sectors::is_unreadable(e) => {
+            StoreError::Corrupt(format!("a file has an unreadable sector: {e}"))
+        }
+        other => read_error(other),
+    }
+}
+
 struct FjallView<'a> {
     snapshot: Snapshot,
     tables: &'a Tables,
@@ -324,7 +334,7 @@ impl FjallView<'_> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
         let keys = start..end;
         let mut entries = catch_corruption(|| Ok(values::range(self.tables.of(table), &keys, self.snapshot.seqno())))?;
-        let mut next = || step(&mut entries).transpose().map_err(|e| read_error(&e.into()));
+        let mut next = || step(&mut entries).transpose().map_err(|e| failed_read(&e.into()));
         while let Some((key, value)) = catch_corruption(&mut next)? {
             if visit(&key, &value).is_break() {
                 break;
@@ -338,7 +348,7 @@ impl Read for FjallView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         catch_corruption(|| {
             let value = values::get(self.tables.of(table), key, self.snapshot.seqno());
-            Ok(value.map_err(|e| read_error(&e.into()))?.map(Bytes::from_owner))
+            Ok(value.map_err(|e| failed_read(&e.into()))?.map(Bytes::from_owner))
         })
     }
 
@@ -398,6 +408,10 @@ impl Engine for Fjall {
         is_poisoned
             .then(|| read_error(&fjall::Error::Poisoned))
             .or_else(|| self.failure.check().err().filter(is_compactor))
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.directory)
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

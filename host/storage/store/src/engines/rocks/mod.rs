@@ -187,6 +187,14 @@ fn read_error(e: &rocksdb::Error) -> StoreError {
     }
 }
 
+/// Like [`read_error`], for a call that only reads. Other calls may have failed in a write.
+fn failed_read(e: &rocksdb::Error) -> StoreError {
+    match read_error(e) {
+        StoreError::Io(why) if mks_sectors::is_unreadable_text(&why) => StoreError::Corrupt(why),
+        other => other,
+    }
+}
+
 impl Read for Rocks {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         view::get(self, table, key, &ReadOptions::default())
@@ -232,8 +240,12 @@ impl Engine for Rocks {
 
     fn background_failure(&self) -> Option<StoreError> {
         // Each write returns the error of a failed flush or compaction.
-        let error = read_error(&self.database.write(WriteBatch::default()).err()?);
-        matches!(error, StoreError::Corrupt(_)).then_some(error)
+        let error = self.database.write(WriteBatch::default()).err()?;
+        matches!(failed_read(&error), StoreError::Corrupt(_)).then(|| read_error(&error))
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&self.directory)
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

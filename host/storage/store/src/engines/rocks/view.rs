@@ -1,6 +1,6 @@
 //! Reads from RocksDB. A damaged value in a blob file reads as [`UNREADABLE`], so that scrub can restore the record.
 
-use super::{Rocks, read_error};
+use super::{Rocks, failed_read};
 use crate::engine::{self, KEY_BYTES_MAX};
 use bytes::Bytes;
 use mks_logic::port::{Read, StoreError, Table, UNREADABLE, Visit};
@@ -19,7 +19,7 @@ pub(super) fn get(rocks: &Rocks, table: Table, key: &[u8], how: &ReadOptions) ->
     match rocks.database.get_pinned_cf_opt(rocks.family(table), key, how) {
         Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
         Err(error) if is_damaged_blob(&error) => Ok(Some(Bytes::from_static(DAMAGED_VALUE))),
-        Err(error) => Err(read_error(&error)),
+        Err(error) => Err(failed_read(&error)),
     }
 }
 
@@ -97,7 +97,7 @@ impl<'a> View<'a> {
             // An iterator that hit corruption just ends, so its status must be checked.
             let Err(error) = entries.status() else { break };
             let damaged = if is_damaged_blob(&error) { self.damaged_key(table, &rest, order) } else { None };
-            let key = damaged.ok_or_else(|| read_error(&error))?;
+            let key = damaged.ok_or_else(|| failed_read(&error))?;
             if visit(&key, DAMAGED_VALUE).is_break() {
                 break;
             }
