@@ -13,13 +13,14 @@
 //! the writes that the crash may have lost.
 
 use super::KEYS_END;
+use crate::files;
 use bytes::Bytes;
 use mks_logic::index::receipt::KEPT_MS;
 use mks_logic::port::{Change, Read, StoreError, Table};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use xxhash_rust::xxh3::xxh3_64;
@@ -35,6 +36,8 @@ const ENTRY_BYTES: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Beacons {
     file: File,
+    /// The directory of the file, if the file had no number. That is right only before the first beacon.
+    unnumbered_in: Option<PathBuf>,
     /// Number of the newest beacon (a marker record that detects lost writes) that was written to the storage engine.
     written: AtomicU64,
     /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
@@ -48,13 +51,13 @@ impl Beacons {
     /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
     pub(crate) const FILE: &str = "floor";
 
-    /// Opens the file that records how far the store was synced, which startup uses to detect lost writes. A missing or
-    /// torn file counts as 0, which disables that check.
+    /// Opens the file that records how far the store was synced, which startup uses to detect lost writes.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let is_new = !path.try_exists()?;
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let (synced, closed) = (read_entry(&file, 0)?, read_entry(&file, ENTRY_BYTES as u64)?);
         let modified = if synced.is_some() { file.metadata()?.modified()? } else { SystemTime::UNIX_EPOCH };
+        let unnumbered_in = path.parent().filter(|_| synced.is_none()).map(Path::to_owned);
         let synced = synced.unwrap_or(0);
         let synced_before_crash = (closed != Some(synced)).then_some(modified);
         let has_crashed_recently = read_entry(&file, 2 * ENTRY_BYTES as u64)?.is_some();
@@ -65,7 +68,7 @@ impl Beacons {
             file.sync_all()?;
         }
         let (written, synced) = (AtomicU64::new(synced), AtomicU64::new(synced));
-        Ok(Self { file, written, synced, synced_before_crash, lacking_since })
+        Ok(Self { file, unnumbered_in, written, synced, synced_before_crash, lacking_since })
     }
 
     /// When the last process of this store has last synced a beacon. `None` if it has closed the store in order.
@@ -88,12 +91,16 @@ impl Beacons {
     /// Detects lost writes: every table must contain the last synced marker record (beacon) or a newer one.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if a table has lost synced data, or the error of a failed read.
+    /// [`StoreError::Corrupt`] if a table has lost synced data, or may have. Also the error of a failed read or write.
     pub(crate) fn check(&self, tables: &dyn Read) -> Result<(), StoreError> {
         let synced = self.synced.load(Ordering::Acquire);
         for table in Table::ALL {
             let stored = tables.get(table, KEYS_END)?;
             let found = stored.and_then(|value| value.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
+            if found > 0 && self.unnumbered_in.is_some() {
+                let why = "the file `floor` is missing or damaged, so nothing shows that the store has all its writes";
+                return Err(StoreError::Corrupt(why.into()));
+            }
             if found < synced {
                 let name = table.name();
                 return Err(StoreError::Corrupt(format!(
@@ -103,7 +110,12 @@ impl Beacons {
             }
             self.written.fetch_max(found, Ordering::AcqRel);
         }
-        Ok(())
+        // The first number is durable before any beacon, so that no power cut leaves a store without it.
+        let Some(directory) = &self.unnumbered_in else { return Ok(()) };
+        let written = self.file.write_all_at(&encode(0), 0).and_then(|()| self.file.sync_all());
+        written
+            .and_then(|()| files::sync_directory(directory))
+            .map_err(|error| StoreError::Io(format!("the file `floor` can't be written: {error}")))
     }
 
     /// Returns the number of the next beacon (a marker record that detects lost writes), and the changes that write it

@@ -38,7 +38,10 @@ pub(crate) fn image_when_idle(store: &dyn Store, directory: &Path) -> Image {
 }
 
 fn has_synced_beacon(image: &Image) -> bool {
-    image.files.iter().any(|(name, content)| name.ends_with("floor") && !content.used.is_empty())
+    image
+        .files
+        .iter()
+        .any(|(name, content)| name.ends_with("floor") && content.used.iter().take(8).any(|byte| *byte != 0))
 }
 
 /// The files of a store while it is idle and after it has closed, and its contents.
@@ -118,5 +121,21 @@ fn a_start_that_succeeds_leaves_no_links() {
         fs::create_dir(directory.path().join("live/kept")).unwrap();
         drop(open(&placed(&layout, directory.path())).unwrap());
         assert!(!directory.path().join("live/kept").exists(), "{}", layout.engine);
+    }
+}
+
+#[test]
+fn a_store_whose_floor_is_lost_never_opens() {
+    for layout in layouts() {
+        let directory = tempfile::tempdir().unwrap();
+        let (options, floor) = (placed(&layout, directory.path()), directory.path().join("live/floor"));
+        put(&*open(&options).unwrap(), "held");
+        for content in [None, Some(&[][..]), Some(&[7; 16][..])] {
+            content.map_or_else(|| fs::remove_file(&floor), |content| fs::write(&floor, content)).unwrap();
+            for _ in 0..2 {
+                let refusal = open(&options).err().unwrap().to_string();
+                assert!(refusal.contains("is damaged: the file `floor`"), "{}: {refusal}", layout.engine);
+            }
+        }
     }
 }
