@@ -38,6 +38,9 @@ pub const FENCE_LEVEL: u32 = 9;
 /// From this feature level on, the death of any member resets the watchers, and so does another resolver.
 pub const WATCH_RESET_LEVEL: u32 = 9;
 
+/// From this feature level on, scrub may record a loss, and a loss from damaged stores begins a new epoch.
+pub const LOST_RECORDS_LEVEL: u32 = 9;
+
 /// From this feature level on, a client may put the state of a data type on the condition that its key is absent.
 pub const FILL_LEVEL: u32 = 9;
 

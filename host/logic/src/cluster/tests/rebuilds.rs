@@ -54,6 +54,20 @@ fn only_a_partition_that_a_write_quorum_has_lost_is_recorded() {
 }
 
 #[test]
+fn an_owner_that_counts_again_after_a_loss_serves_no_coordinator_that_has_not_heard_of_it() {
+    let mut state = upgraded();
+    for entry in [begin(1, 11, only(&[1, 2])), begin(2, 21, only(&[2]))] {
+        state.apply(&entry).unwrap();
+    }
+    let epochs = [fetched(1, 11, &[1]), fetched(1, 11, &[2]), fetched(2, 21, &[2])].map(|entry| {
+        let before = state.epoch.0;
+        state.apply(&entry).unwrap();
+        state.epoch.0 - before
+    });
+    assert_eq!(epochs, [0, 2, 0]);
+}
+
+#[test]
 fn members_take_turns_unless_the_other_rebuild_is_stuck() {
     let mut state = upgraded();
     let turn = |node, is_stuck| Entry::Rebuild { change: RebuildChange::TakeTurn { node: NodeId(node), is_stuck } };

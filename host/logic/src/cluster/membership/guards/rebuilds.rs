@@ -4,7 +4,7 @@
 //! [`RebuildChange::Begin`], and fetches it as in a move. `docs/design/rebuilds.md` explains why no write is missed.
 
 use crate::cluster::membership::tables::Tables;
-use crate::cluster::{Applied, REBUILD_LEVEL, Refusal, State};
+use crate::cluster::{Applied, LOST_RECORDS_LEVEL, REBUILD_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -35,6 +35,8 @@ pub enum RebuildChange {
     Begin { node: NodeId, boot_id: u128, scope: RebuildScope, at_ms: u64 },
     /// The member has fetched these partitions for the rebuild `id`.
     Fetched { node: NodeId, id: u128, partitions: Vec<PartitionId> },
+    /// The member must restore a damaged record from too few owners, so the record may lack acknowledged writes.
+    LostRecord { node: NodeId, keyspace: KeyspaceId, partition: PartitionId },
 }
 
 /// The latest rebuild of a member.
@@ -127,6 +129,8 @@ impl RebuildChange {
             Self::Begin { node, .. } => {
                 is_new_epoch.then(|| format!("{node} has a new store, and fetches what it lacks"))
             }
+            Self::LostRecord { node, partition, .. } => is_new_epoch
+                .then(|| format!("{node} has a damaged record in {partition:?}, and too few owners have a whole copy")),
             Self::TakeTurn { .. } | Self::Fetched { .. } => None,
         }
     }
@@ -146,7 +150,23 @@ impl State {
 
     /// Whether a write quorum of these tables may have forgotten a write.
     pub(in crate::cluster) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
-        tables.old.iter().filter(|owner| !self.is_complete(**owner, partition)).count() >= usize::from(tables.now.w)
+        self.has_lost_quorum_with(tables, partition, &[])
+    }
+
+    fn has_lost_quorum_with(&self, tables: Tables<'_>, partition: PartitionId, damaged: &[NodeId]) -> bool {
+        let may_have_forgotten = |owner: &&NodeId| damaged.contains(owner) || !self.is_complete(**owner, partition);
+        tables.old.iter().filter(may_have_forgotten).count() >= usize::from(tables.now.w)
+    }
+
+    /// Whether the cluster must record a loss before a record is restored whose copies on these owners are `damaged`.
+    #[must_use]
+    pub fn needs_loss_for(&self, place @ (id, partition): (KeyspaceId, PartitionId), damaged: &[NodeId]) -> bool {
+        let is_hit = |tables: &Tables<'_>| tables.old.iter().any(|owner| damaged.contains(owner));
+        let has_lost = |replication| {
+            let mut tables = self.all_tables(partition, replication).filter(is_hit);
+            tables.any(|tables| self.has_lost_quorum_with(tables, partition, damaged))
+        };
+        self.level >= LOST_RECORDS_LEVEL && !self.losses.include(place) && self.replication(id).is_some_and(has_lost)
     }
 
     /// Whether tombstone GC takes the word of `node` that it has all writes up to the epoch `closed`. A report on an
@@ -199,8 +219,23 @@ impl State {
                 self.begin_rebuild(*node, *boot_id, scope, *at_ms)?
             }
             RebuildChange::Fetched { node, id, partitions } => self.record_rebuilt(*node, *id, partitions)?,
+            RebuildChange::LostRecord { node, keyspace, partition } => {
+                self.member_mut(*node)?;
+                if self.keyspaces.contains_key(keyspace) && !self.losses.include((*keyspace, *partition)) {
+                    self.fence_uninformed_coordinators();
+                    self.record_loss(*keyspace, &[*partition], Some(*node));
+                }
+            }
         }
         Ok(Applied::Done)
+    }
+
+    /// Coordinators refuse the requests that a loss would mislead. Owners also serve the previous epoch, so two new ones
+    /// make each owner that knows of a new loss refuse the coordinators that don't.
+    const fn fence_uninformed_coordinators(&mut self) {
+        if self.level >= LOST_RECORDS_LEVEL {
+            self.epoch.0 += 2;
+        }
     }
 
     fn begin_rebuild(&mut self, node: NodeId, boot_id: u128, scope: &RebuildScope, at_ms: u64) -> Result<(), Refusal> {
@@ -240,26 +275,30 @@ impl State {
         if due.is_empty() {
             return Err(Refusal::Order(format!("{node} rebuilds none of these partitions, or has reported them")));
         }
-        for partition in due {
-            if !self.generation.merging.contains_key(&partition) {
-                self.record_losses(node, partition);
-            }
-            self.rebuilds.latest.entry(node).and_modify(|rebuild| _ = rebuild.waits.remove(&partition));
+        let unmerged = due.iter().filter(|partition| !self.generation.merging.contains_key(partition));
+        let lost = Vec::from_iter(unmerged.flat_map(|partition| self.losses_of(node, *partition)));
+        if lost.iter().any(|(place, _)| !self.losses.include(*place)) {
+            self.fence_uninformed_coordinators();
         }
+        for ((id, partition), owner) in lost {
+            self.record_loss(id, &[partition], Some(owner));
+        }
+        self.rebuilds.latest.entry(node).and_modify(|rebuild| rebuild.waits.retain(|left| !due.contains(left)));
         Ok(())
     }
 
-    /// Records the keyspaces in which too few complete owners were left when `node` fetched `partition`.
-    fn record_losses(&mut self, node: NodeId, partition: PartitionId) {
+    /// The keyspaces in which too few complete owners were left when `node` fetched `partition`, with each owner that is
+    /// in doubt.
+    fn losses_of(&self, node: NodeId, partition: PartitionId) -> Vec<((KeyspaceId, PartitionId), NodeId)> {
         let mut lost = Vec::new();
         for (id, replication) in self.keyspaces.keys().filter_map(|id| Some((*id, self.replication(*id)?))) {
             let is_short = |tables: &Tables<'_>| tables.old.contains(&node) && self.has_lost_quorum(*tables, partition);
             let owners = self.all_tables(partition, replication).filter(is_short).flat_map(|tables| tables.old);
-            lost.extend(owners.filter(|owner| self.rebuilds.doubts(**owner, partition)).map(|owner| (id, *owner)));
+            lost.extend(
+                owners.filter(|owner| self.rebuilds.doubts(**owner, partition)).map(|owner| ((id, partition), *owner)),
+            );
         }
-        for (id, owner) in lost {
-            self.record_loss(id, &[partition], Some(owner));
-        }
+        lost
     }
 
     /// Forgets the rebuilds of members and partitions that are gone. Runs after every entry.

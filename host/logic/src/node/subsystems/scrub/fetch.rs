@@ -1,11 +1,13 @@
 //! Restores a damaged record: reads it from all other owners, and stores the merged result.
 
 use super::{Action, Scrubber};
+use crate::cluster::{Entry, RebuildChange};
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::port::Resolve;
+use crate::protocol::event::Effect;
 use crate::protocol::job::ScrubWork;
 use crate::protocol::message::{ReadOutcome, Refused, Tag};
 use crate::replica;
@@ -30,6 +32,8 @@ pub(super) struct Fetch {
     has_intact_copy: bool,
     /// Whether an owner has answered that it rebuilds the partition.
     has_rebuilding_owner: bool,
+    /// The owners whose copies are damaged, this node among them.
+    damaged: Vec<NodeId>,
     /// When this node stops waiting for the other owners' copies of the damaged record.
     pub(super) deadline: MonoUs,
 }
@@ -89,6 +93,7 @@ impl Scrubber {
             is_reliable: false,
             has_intact_copy: false,
             has_rebuilding_owner: false,
+            damaged: alloc::vec![cx.view.me],
             deadline,
         };
         self.fetches.insert(tag, fetch);
@@ -130,6 +135,7 @@ impl Scrubber {
                 fetch.is_reliable |= serves_reads;
                 fetch.has_rebuilding_owner |= refused == Refused::Rebuilding;
                 fetch.unanswered.remove(&from);
+                fetch.damaged.push(from);
             }
             ReadOutcome::Record(_) | ReadOutcome::Digest(_) => {}
             ReadOutcome::Refused(_) | ReadOutcome::StaleEpoch { .. } => {
@@ -144,6 +150,13 @@ impl Scrubber {
         // node. It serves that copy only if this node stops counting as complete too.
         if fetch.has_rebuilding_owner && !fetch.has_intact_copy {
             self.stats.needs_rebuild = true;
+            self.give_up_fetch(cx, tag);
+            return None;
+        }
+        let keyspace = fetch.key.keyspace;
+        if cx.view.state.needs_loss_for((keyspace, partition), &fetch.damaged) {
+            let change = RebuildChange::LostRecord { node: cx.view.me, keyspace, partition };
+            cx.out.push(Effect::Propose { entry: Entry::Rebuild { change } });
             self.give_up_fetch(cx, tag);
             return None;
         }

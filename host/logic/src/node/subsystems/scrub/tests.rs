@@ -3,7 +3,7 @@
 
 use super::faults::FaultKind;
 use super::{DiskFault, ScrubStats};
-use crate::cluster::{MemberState, Rebuild};
+use crate::cluster::{LEVEL, MemberState, Rebuild};
 use crate::index::digest::key_hash;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
@@ -176,6 +176,29 @@ fn a_restore_does_not_wait_for_a_dead_owner() {
     assert_eq!((stats(&cluster, 2).restored, stats(&cluster, 2).waiting), (1, 0));
     let (damaged_partition, bits) = (key("key 7").place(PARTITION_BITS).partition, PARTITION_BITS);
     assert!(!cluster.nodes[&NodeId(2)].0.scrub.may_lack_writes_in(damaged_partition, bits));
+}
+
+#[test]
+fn a_restore_from_too_few_owners_waits_until_the_loss_is_recorded() {
+    let place = (key("key 7").keyspace, key("key 7").place(PARTITION_BITS).partition);
+    for (damaged, dead, is_lost) in [(&[2][..], None, false), (&[2], Some(3), true), (&[2, 3], None, true)] {
+        let mut cluster = equal(&limits());
+        cluster.state.level = LEVEL;
+        if let Some(dead) = dead {
+            cluster.state.members.get_mut(&NodeId(dead)).unwrap().state = MemberState::Dead;
+        }
+        cluster.publish_state();
+        for id in damaged {
+            cluster.disk(*id).damage(&key("key 7"));
+            cluster.disk(*id).restart();
+        }
+        scrub(&mut cluster, 2);
+        for _ in 0..600 {
+            assert!(stats(&cluster, 2).restored == 0 || cluster.state.losses.include(place) == is_lost);
+            cluster.advance(100);
+        }
+        assert_eq!((stats(&cluster, 2).restored, cluster.state.losses.include(place)), (1, is_lost));
+    }
 }
 
 /// Starts a rebuild of each of the nodes `rebuilt`, while node 2 has a damaged record.
