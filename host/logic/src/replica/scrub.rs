@@ -261,7 +261,9 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         }
         ControlFlow::Continue(())
     })?;
-    let deltas: Vec<Delta> = ports.digests.corrections(partition, bucket, &recomputed);
+    let mut deltas: Vec<Delta> = ports.digests.corrections(partition, bucket, &recomputed);
+    // The records of a dropped keyspace go before its digests.
+    deltas.retain(|delta| ports.digests.copies(delta.keyspace).is_some());
     checked.differed = !deltas.is_empty();
     if checked.differed {
         ports.dots.mark_lost();

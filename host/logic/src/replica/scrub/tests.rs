@@ -239,3 +239,12 @@ fn a_scan_names_the_partition_key_with_the_most_bytes() {
     let widest = scan_from(&disk, key("key 7").place(PARTITION_BITS).partition, 0).widest.unwrap();
     assert!(widest.key == key("key 7") && widest.bytes > 4 * 40, "{widest:?}");
 }
+
+#[test]
+fn the_deleted_records_of_a_dropped_keyspace_are_no_damage() {
+    let disk = filled();
+    disk.digests(|digests| digests.set_keyspaces([]));
+    let gone = Change::Delete { table: Table::Records, key: key("key 7").engine_key(PARTITION_BITS).into() };
+    disk.apply(alloc::vec![gone], Durability::Os).unwrap();
+    assert!(scrub_all(&disk).iter().all(|(_, checked)| !checked.differed));
+}
