@@ -58,7 +58,8 @@ pub(super) fn drop_steps_that_need_a_leader(handle: &Handle, state: &State, warn
     }
 }
 
-/// Counts the partitions by how many of their owners this node reaches. `None` until this node serves requests.
+/// Counts the partitions by how many of their owners this node reaches, and are not being rebuilt.
+/// `None` until this node serves requests.
 pub fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     let state = handle.state.load();
     if state.ring.is_none() || !handle.lifecycle.is_running() {
@@ -69,10 +70,13 @@ pub fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     let failing =
         failing_partitions(&Availability { home: state.regions.of(handle.node), reached: &reached }.outages(&state));
     let widest = state.keyspaces.values().map(|keyspace| keyspace.n).max().unwrap_or(0);
+    let is_whole = |owner: &NodeId, partition| {
+        reached.contains(owner) && state.is_complete(*owner, partition) && !state.rebuilds.turns.contains(owner)
+    };
     for partition in state.partitions() {
         if failing.contains(&partition) {
             counts.unavailable += 1;
-        } else if state.owners(partition, widest).iter().all(|owner| reached.contains(owner)) {
+        } else if state.owners(partition, widest).iter().all(|owner| is_whole(owner, partition)) {
             counts.whole += 1;
         } else {
             counts.degraded += 1;
