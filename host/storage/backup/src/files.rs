@@ -5,6 +5,7 @@ use crate::format::codec::{Codec, Document, file_bytes_max};
 use crate::format::layout::{DAMAGED, OBJECTS, ObjectId, PARTS, Part, is_name};
 use crate::format::manifest::Object;
 use crate::store::{FILE_BYTES_MAX, ListedFile, Store};
+use crate::store::{LISTED_MAX, too_many};
 use crate::system::{blocking, random_bytes};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
@@ -13,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// A server that sends fewer files in a page, on average, can list fewer than [`LISTED_MAX`].
+const PAGE_FILES_MIN: usize = 10;
 /// How many files are read or removed at a time.
 pub(crate) const FILES_IN_FLIGHT: usize = 4;
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
@@ -131,7 +134,19 @@ impl Files {
     }
 
     pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
-        self.retry(|| self.store.list(folder)).await
+        let (mut files, mut token) = (Vec::new(), None);
+        // A page may be empty, so the pages count too. Each has the whole time for its retries.
+        for _ in 0..LISTED_MAX / PAGE_FILES_MIN {
+            let page;
+            (page, token) = self.retry(|| self.store.list(folder, token.clone())).await?;
+            files.extend(page);
+            if files.len() > LISTED_MAX {
+                break;
+            } else if token.is_none() {
+                return Ok(files);
+            }
+        }
+        Err(too_many(folder))
     }
 
     pub(crate) async fn list_root(&self) -> Result<Vec<String>> {

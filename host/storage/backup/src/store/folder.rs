@@ -1,7 +1,7 @@
 //! A repository in a folder. A file is written under a temporary name, synced, and then renamed. Only its
 //! owner can read it.
 
-use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
+use super::{LISTED_MAX, ListedFile, ListedPage, Store, too_large};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::format::layout::{DAMAGED, DELETED, DELETING, HEADER, HELD, OBJECTS, READING};
 use crate::system::{blocking, random_id};
@@ -60,13 +60,12 @@ impl Store for Folder {
         self.run("remove", path, remove).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
+    async fn list(&self, folder: &str, _: Option<String>) -> Result<ListedPage> {
         let list = |root: &Path, folder: &Path| {
             let mut files = Vec::new();
             list(&root.join(folder), "", &mut files).map(|()| files)
         };
-        let files = self.run("list", folder, list).await?;
-        if files.len() > LISTED_MAX { Err(too_many(folder)) } else { Ok(files) }
+        Ok((self.run("list", folder, list).await?, None))
     }
 
     async fn list_root(&self) -> Result<Vec<String>> {

@@ -13,7 +13,7 @@ mod s3;
 /// The size limit of any file in a repository.
 pub(crate) const FILE_BYTES_MAX: u64 = 130 << 20;
 /// The most files that one listing may have. It bounds memory.
-const LISTED_MAX: usize = 8_000_000;
+pub(crate) const LISTED_MAX: usize = 8_000_000;
 
 /// One file of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +22,9 @@ pub(crate) struct ListedFile {
     pub(crate) name: String,
     pub(crate) bytes: u64,
 }
+
+/// Some files of a folder, and the token of the next page, if there is one.
+pub(crate) type ListedPage = (Vec<ListedFile>, Option<String>);
 
 /// Files by path. A file appears whole or not at all, and a listing shows all writes that ended before it began.
 #[async_trait::async_trait]
@@ -38,8 +41,8 @@ pub(crate) trait Store: std::fmt::Debug + Send + Sync {
     /// Removes a file, if it exists.
     async fn remove(&self, path: &str) -> Result<()>;
 
-    /// All files below a folder of the repository, in any order.
-    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>>;
+    /// One page of the files below a folder of the repository, in any order. The first page has no `token`.
+    async fn list(&self, folder: &str, token: Option<String>) -> Result<ListedPage>;
 
     /// The names of some of the files and folders at the top of the repository.
     async fn list_root(&self) -> Result<Vec<String>>;
@@ -66,7 +69,7 @@ fn too_large(path: &str) -> Error {
     Error::damaged(path, "it is larger than any file of its kind")
 }
 
-fn too_many(folder: &str) -> Error {
+pub(crate) fn too_many(folder: &str) -> Error {
     let problem = format!("the repository has more than {LISTED_MAX} files in {folder}");
     Error::new(ErrorKind::Store, problem, "Use another folder or prefix for new backups")
 }

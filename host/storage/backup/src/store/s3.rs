@@ -1,11 +1,10 @@
 //! A repository below a prefix of an S3 bucket.
 
 use super::http::{FailedRequest, Failure, Http};
-use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
+use super::{ListedFile, ListedPage, Store, too_large};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::target::{Credentials, Target, read_credential};
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use mks_tls::WebTls;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
@@ -278,17 +277,18 @@ impl Store for S3 {
         if is_absent(&answer) { Ok(()) } else { answer.map_err(|failure| self.explain("remove", path, failure)) }
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
+    async fn list(&self, folder: &str, page_token: Option<String>) -> Result<ListedPage> {
         let list = |client: AmazonS3, folder: Path| async move {
-            let skipped = folder.as_ref().len() + 1;
-            let files = client.list(Some(&folder)).take(LISTED_MAX + 1).map_ok(|file| {
-                let name = file.location.as_ref().get(skipped..).unwrap_or_default().to_owned();
+            let prefix = format!("{folder}/");
+            let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+            let page = client.list_paginated(Some(&prefix), options).await?;
+            let files = page.result.objects.into_iter().map(|file| {
+                let name = file.location.as_ref().get(prefix.len()..).unwrap_or_default().to_owned();
                 ListedFile { name, bytes: file.size }
             });
-            files.try_collect::<Vec<_>>().await
+            Ok((files.collect(), page.page_token))
         };
-        let files = self.run(folder, list).await.map_err(|failure| self.explain("list", folder, failure))?;
-        if files.len() > LISTED_MAX { Err(too_many(folder)) } else { Ok(files) }
+        self.run(folder, list).await.map_err(|failure| self.explain("list", folder, failure))
     }
 
     async fn list_root(&self) -> Result<Vec<String>> {

@@ -2,7 +2,7 @@
 
 use super::cluster::KEY;
 use crate::error::{Error, ErrorKind, Result};
-use crate::store::{ListedFile, Store};
+use crate::store::{ListedFile, ListedPage, Store};
 use crate::{Repository, Target};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,11 +115,11 @@ impl Store for Memory {
         Ok(())
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
+    async fn list(&self, folder: &str, _: Option<String>) -> Result<ListedPage> {
         let listed = |(path, file): (&String, &Bytes)| {
             Some(ListedFile { name: path.strip_prefix(folder)?.strip_prefix('/')?.into(), bytes: file.len() as u64 })
         };
-        Ok(self.0.lock().unwrap().iter().filter_map(listed).collect())
+        Ok((self.0.lock().unwrap().iter().filter_map(listed).collect(), None))
     }
 
     async fn list_root(&self) -> Result<Vec<String>> {
@@ -229,8 +229,8 @@ impl Store for Stepped {
         self.step("remove", path, self.inner.remove(path)).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
-        self.step("list", folder, self.inner.list(folder)).await
+    async fn list(&self, folder: &str, token: Option<String>) -> Result<ListedPage> {
+        self.step("list", folder, self.inner.list(folder, token)).await
     }
 
     async fn list_root(&self) -> Result<Vec<String>> {
