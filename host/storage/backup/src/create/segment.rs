@@ -2,7 +2,7 @@
 //! writes the manifest.
 //!
 //! All segments use the attempt of the first. A checkpoint with its id was read after it began, so the backup has all
-//! writes from before that time.
+//! writes from before that time. A segment that runs again reads its share again, so a repeated job has later ones too.
 
 use super::begin::{StartedBackup, new_attempt};
 use super::chunker::ObjectSizes;
@@ -77,6 +77,7 @@ impl Repository {
         let started = StartedBackup { attempt, is_resumed: false, ..started };
         copier.meter.update(|progress| progress.name = started.name.clone());
         self.load_previous_runs(&mut draft, &started, &listing).await?;
+        let is_repeat = draft.reopen_own_partitions();
         copier.take_inventory().await?;
         draft.store_partitions(copier, &started).await?;
         // Each segment looks only after it has written its own checkpoints. So the last one sees all.
@@ -96,7 +97,8 @@ impl Repository {
             checked.map(|()| stored(partitions_left))
         };
         match ended {
-            Err(error) if error.kind() == ErrorKind::Exists => {
+            // Another segment may have finished the backup with what the earlier run of this one had read.
+            Err(error) if error.kind() == ErrorKind::Exists && !is_repeat => {
                 let is_ours = self.read_head(&started.name).await?.is_some_and(|found| found.id == started.attempt.id);
                 if is_ours { Ok(stored(0)) } else { Err(error) }
             }

@@ -97,6 +97,15 @@ async fn segments_read_each_record_once_and_the_last_one_finishes_the_backup() {
 }
 
 #[tokio::test]
+async fn a_job_that_runs_again_keeps_nothing_old_of_its_abandoned_run() {
+    let (repository, before, after) = (in_memory(), Cluster::new(4, 300), Cluster::new(4, 400));
+    for (cluster, share) in [(&before, "1/3"), (&before, "2/3"), (&after, "1/3"), (&after, "2/3"), (&after, "3/3")] {
+        segment(&repository, cluster, share).await.unwrap();
+    }
+    after.assert_is_in(&repository, "all").await;
+}
+
+#[tokio::test]
 async fn segments_that_run_at_once_make_one_backup() {
     for count in [1, 3, 8] {
         let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
