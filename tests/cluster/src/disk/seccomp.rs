@@ -15,11 +15,23 @@ const DIRECTORY_CALLS: &[libc::c_long] = &[
     libc::SYS_unlink,
 ];
 
+const READS: [libc::c_long; 2] = [libc::SYS_read, libc::SYS_pread64];
+
+/// The arguments of a call that reads a file or a socket.
+#[derive(Clone, Copy)]
+pub(super) struct Read {
+    pub(super) descriptor: u64,
+    pub(super) bytes: u64,
+    /// `None` if it reads from the descriptor's position.
+    pub(super) offset: Option<u64>,
+}
+
 /// A system call that waits for [`Listener::allow`].
 pub(super) struct Call {
     id: u64,
     pub(super) thread: u32,
     pub(super) is_fsync: bool,
+    pub(super) read: Option<Read>,
 }
 
 pub(super) enum Event {
@@ -32,10 +44,10 @@ pub(super) struct Listener(OwnedFd);
 
 impl Listener {
     /// Intercepts the calls of the calling thread, and of all processes that it starts from now on.
-    pub(super) fn for_this_thread() -> io::Result<Self> {
+    pub(super) fn for_this_thread(with_reads: bool) -> io::Result<Self> {
         let instruction =
             |code: u32, k, skip_if_true| libc::sock_filter { code: code as u16, jt: skip_if_true, jf: 0, k };
-        let calls = [&FSYNCS[..], DIRECTORY_CALLS].concat();
+        let calls = [&FSYNCS[..], DIRECTORY_CALLS, if with_reads { &READS } else { &[] }].concat();
         let mut filter =
             vec![instruction(BPF_LD | BPF_W | BPF_ABS, std::mem::offset_of!(libc::seccomp_data, nr) as u32, 0)];
         // A match jumps to the last instruction.
@@ -70,14 +82,25 @@ impl Listener {
             let mut call: libc::seccomp_notif = std::mem::zeroed();
             let status = libc::ioctl(poll.fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call);
             let is_fsync = FSYNCS.contains(&call.data.nr.into());
-            (status == 0).then_some(Event::Call(Call { id: call.id, thread: call.pid, is_fsync }))
+            let (number, [descriptor, _, bytes, offset, ..]) = (call.data.nr.into(), call.data.args);
+            let offset = (number == libc::SYS_pread64).then_some(offset);
+            let read = READS.contains(&number).then_some(Read { descriptor, bytes, offset });
+            (status == 0).then_some(Event::Call(Call { id: call.id, thread: call.pid, is_fsync, read }))
         }
     }
 
     /// Lets the kernel run a call. Does nothing if its caller was killed or interrupted.
     pub(super) fn allow(&self, Call { id, .. }: Call) {
         let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
-        let mut response = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };
+        self.respond(libc::seccomp_notif_resp { id, val: 0, error: 0, flags });
+    }
+
+    /// Ends a call with `EIO`.
+    pub(super) fn fail(&self, Call { id, .. }: Call) {
+        self.respond(libc::seccomp_notif_resp { id, val: 0, error: -libc::EIO, flags: 0 });
+    }
+
+    fn respond(&self, mut response: libc::seccomp_notif_resp) {
         // SAFETY: the struct is the one that this request reads.
         unsafe { libc::ioctl(self.0.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw mut response) };
     }

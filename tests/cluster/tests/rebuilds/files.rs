@@ -1,4 +1,4 @@
-//! Damages each kind of file of one node in four ways, while clients use a linearizable and an ordinary keyspace.
+//! Damages each kind of file of one node in five ways, while clients use a linearizable and an ordinary keyspace.
 
 use super::{QUICK_SCRUB, files_below, flush, put_with_w, wait_complete, wait_healed};
 use crate::engines::lacks_rocksdb;
@@ -6,7 +6,9 @@ use crate::linearizable::{KEYSPACE, assert_linearizable, failover_client, start_
 use crate::scrub::fill;
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, DEADLINE, Load, SMALL_BITCASK, TextClient as _, mks_repair};
+use mks_tests_cluster::{
+    Cluster, DEADLINE, Disk, Load, NodeSetup, SMALL_BITCASK, TextClient as _, mks_repair, skipped,
+};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,12 +24,13 @@ enum Damage {
     ZeroedPage,
     CutInHalf,
     Missing,
+    UnreadableSector,
 }
 
 impl Damage {
-    const ALL: [Self; 4] = [Self::FlippedBit, Self::ZeroedPage, Self::CutInHalf, Self::Missing];
+    const OF_BYTES: &[Self] = &[Self::FlippedBit, Self::ZeroedPage, Self::CutInHalf, Self::Missing];
 
-    fn apply(self, file: &Path) {
+    fn apply(self, file: &Path, disk: Option<&Disk>) {
         let mut bytes = fs::read(file).unwrap();
         // A journal ends in zeros.
         let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
@@ -36,6 +39,7 @@ impl Damage {
             Self::ZeroedPage => bytes.iter_mut().skip(middle & !4_095).take(4_096).for_each(|byte| *byte = 0),
             Self::CutInHalf => bytes.truncate(middle),
             Self::Missing => return fs::remove_file(file).unwrap(),
+            Self::UnreadableSector => return disk.unwrap().make_unreadable(file, middle as u64),
         }
         fs::write(file, bytes).unwrap();
     }
@@ -68,10 +72,23 @@ async fn count_up(client: Client, mut stop: oneshot::Receiver<()>) {
     }
 }
 
-/// Tries every `step`th case on node 2. A sample has only files of the engine.
 async fn each_damage_heals(adapter: &str, step: usize) {
-    let mut cluster = Cluster::empty()
-        .formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter).with(QUICK_SCRUB) } else { setup });
+    each_case_heals(adapter, Damage::OF_BYTES, None, step).await;
+}
+
+async fn each_unreadable_sector_heals(test: &str, adapter: &str, step: usize) {
+    match Disk::worn() {
+        Ok(disk) => each_case_heals(adapter, &[Damage::UnreadableSector], Some(disk), step).await,
+        Err(reason) => skipped(test, &reason),
+    }
+}
+
+/// Tries every `step`th case on node 2. A sample has only files of the engine.
+async fn each_case_heals(adapter: &str, damages: &[Damage], disk: Option<Disk>, step: usize) {
+    let mut cluster = Cluster::empty().formed(3, |id, setup| match id {
+        2 => NodeSetup { disk: disk.clone(), ..setup.with_adapter(adapter).with(QUICK_SCRUB) },
+        _ => setup,
+    });
     fill(&cluster).await;
     let workload = start_light_workload(&cluster).await;
     let client = failover_client(&cluster, 2).with_deadline(DEADLINE).idempotent();
@@ -93,11 +110,11 @@ async fn each_damage_heals(adapter: &str, step: usize) {
     let mut rebuilds = 0;
     let is_chosen = |kind: &&String| step == 1 || kind.contains("engine");
     for (kind, damage) in
-        kinds.iter().filter(is_chosen).flat_map(|kind| Damage::ALL.map(|damage| (kind, damage))).step_by(step)
+        kinds.iter().filter(is_chosen).flat_map(|kind| damages.iter().map(move |damage| (kind, damage))).step_by(step)
     {
         prepare(&mut cluster).await;
         let file = samples(&data_dir).remove(kind);
-        file.iter().for_each(|file| damage.apply(file));
+        file.iter().for_each(|file| damage.apply(file, disk.as_ref()));
         cluster.node_mut(2).start();
         let load = Load::start(std::slice::from_ref(&client), 1, Durability::Sync);
         wait_complete(&cluster, 2).await;
@@ -158,4 +175,40 @@ async fn a_node_heals_each_damage_of_each_file_of_rocksdb() {
 #[ignore = "takes many minutes"]
 async fn a_node_heals_each_damage_of_each_file_of_bitcask() {
     each_damage_heals(SMALL_BITCASK, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_unreadable_sectors_of_fjall() {
+    each_unreadable_sector_heals("a_node_heals_a_sample_of_unreadable_sectors_of_fjall", FJALL, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_an_unreadable_sector_in_each_file_of_fjall() {
+    each_unreadable_sector_heals("a_node_heals_an_unreadable_sector_in_each_file_of_fjall", FJALL, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_unreadable_sectors_of_rocksdb() {
+    let test = "a_node_heals_a_sample_of_unreadable_sectors_of_rocksdb";
+    if !lacks_rocksdb(test) {
+        each_unreadable_sector_heals(test, ROCKSDB, 3).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_an_unreadable_sector_in_each_file_of_rocksdb() {
+    each_unreadable_sector_heals("a_node_heals_an_unreadable_sector_in_each_file_of_rocksdb", ROCKSDB, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_a_sample_of_unreadable_sectors_of_bitcask() {
+    each_unreadable_sector_heals("a_node_heals_a_sample_of_unreadable_sectors_of_bitcask", SMALL_BITCASK, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes many minutes"]
+async fn a_node_heals_an_unreadable_sector_in_each_file_of_bitcask() {
+    each_unreadable_sector_heals("a_node_heals_an_unreadable_sector_in_each_file_of_bitcask", SMALL_BITCASK, 1).await;
 }
