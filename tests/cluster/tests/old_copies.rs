@@ -90,6 +90,22 @@ async fn a_snapshot_that_lacks_one_acknowledged_write_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_waits_for_mark_keepers_that_hang() {
+    let mut cluster = Cluster::of(3);
+    cluster.wait_back(3).await;
+    set_back_by_one_write(&mut cluster);
+    cluster.node_mut(2).kill();
+    cluster.node(1).signal("STOP");
+    let before = cluster.node(3).log().len();
+    cluster.node_mut(3).start();
+    let waits = async |cluster: &Cluster| cluster.node(3).log()[before..].contains("runs and does not answer");
+    cluster.eventually("the snapshot waits for node 1", waits).await;
+    cluster.node(1).signal("CONT");
+    assert_expelled(cluster.node_mut(3));
+    assert!(!cluster.node(3).log()[before..].contains("the node has started"), "{}", cluster.node(3).log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mark_keeper_that_restarts_after_the_snapshot_stops_it() {
     let mut cluster = Cluster::of(3);
     cluster.wait_back(3).await;

@@ -7,13 +7,16 @@ pub(crate) mod restore;
 use super::identity::Identity;
 use super::options::{Options, StartError};
 use super::wire::{Status, WireError, request_status};
+use futures_util::future::join_all;
 use mks_logic::cluster::{KEEPER_WAIT_MS, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tracing::info;
+use tracing::{info, warn};
 
 const ANSWER_WAIT: Duration = Duration::from_millis(KEEPER_WAIT_MS);
+/// A call that fails after this time has met silence, and no closed port or refused handshake.
+const SLOW_FROM: Duration = Duration::from_secs(2);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.
@@ -71,9 +74,9 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
     }
 }
 
-/// Asks all seeds and all members of `state` whether this node may return to its cluster. Nodes that don't
-/// respond are skipped, because all nodes may start at the same time. A mark keeper among them refuses an old copy
-/// later.
+/// Asks all seeds and all members of `state` whether this node may return to its cluster. Nodes that are
+/// off or starting are skipped, because all nodes may start at the same time. A mark keeper among them refuses an old
+/// copy later.
 ///
 /// # Errors
 /// - [`StartError::OtherCluster`] for a seed. A node with another cluster's data directory would ignore `--join`.
@@ -84,7 +87,16 @@ pub(super) async fn check_return(options: &Options, identity: &Identity, state: 
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
-    let answers = query_all(options, &Vec::from_iter(addresses)).await;
+    let is_keeper = |address: &String| {
+        let mut others = state.members.iter().filter(|(node, _)| **node != options.node && state.has_living(**node));
+        !options.accept_old_copy && others.any(|(_, member)| member.addresses.peer == *address)
+    };
+    let ask = async |address: String| {
+        let seed =
+            if is_keeper(&address) { query_keeper(options, &address).await } else { query(options, &address).await };
+        (address, seed)
+    };
+    let answers = join_all(addresses.into_iter().map(ask)).await;
     if *options.marks.removal().borrow() {
         return Err(StartError::Removed(options.node));
     }
@@ -113,16 +125,37 @@ fn others(options: &Options) -> Vec<String> {
 }
 
 async fn query_all(options: &Options, addresses: &[String]) -> Vec<(String, SeedStatus)> {
-    let query = async |address: &String| {
-        let seed = match request_status(options.wire.as_ref(), address, ANSWER_WAIT).await {
-            Ok((status, _)) => SeedStatus::Answered(status),
-            Err(WireError::Refused(reason)) => SeedStatus::Refused(reason),
-            Err(WireError::Timeout) => SeedStatus::NoResponse(format!("{address} does not answer")),
-            Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {
-                SeedStatus::NoResponse(error.to_string())
-            }
-        };
-        (address.clone(), seed)
-    };
-    futures_util::future::join_all(addresses.iter().map(query)).await
+    join_all(addresses.iter().map(async |address| (address.clone(), query(options, address).await))).await
+}
+
+/// Asks a mark keeper for as long as its process is there and only slow. It may be the only one that knows an old copy.
+async fn query_keeper(options: &Options, address: &str) -> SeedStatus {
+    let mut reported = Instant::now();
+    loop {
+        let began = Instant::now();
+        let seed = query(options, address).await;
+        let is_slow = matches!(seed, SeedStatus::NoResponse(_)) && began.elapsed() >= SLOW_FROM;
+        let is_decided = options.marks.refusal().borrow().is_some() || *options.marks.removal().borrow();
+        if !is_slow || is_decided || !options.wire.is_listening(address).await {
+            return seed;
+        }
+        if reported.elapsed() >= REPORT_EVERY {
+            reported = Instant::now();
+            warn!(
+                "this node does not start yet, because the member at {address} runs and does not answer. That member may \
+                 know that this data directory is an outdated copy. Resume it, or stop its process"
+            );
+        }
+    }
+}
+
+async fn query(options: &Options, address: &str) -> SeedStatus {
+    match request_status(options.wire.as_ref(), address, ANSWER_WAIT).await {
+        Ok((status, _)) => SeedStatus::Answered(status),
+        Err(WireError::Refused(reason)) => SeedStatus::Refused(reason),
+        Err(WireError::Timeout) => SeedStatus::NoResponse(format!("{address} does not answer")),
+        Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {
+            SeedStatus::NoResponse(error.to_string())
+        }
+    }
 }

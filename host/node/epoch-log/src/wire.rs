@@ -29,6 +29,11 @@ pub trait Wire: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
 
+    /// Whether the machine at `address` accepts a connection. It does that for a hung process too.
+    fn is_listening<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+
     /// Whether `address` leads to this node itself. The check drops pending connections on the peer port, so call it
     /// only before Raft and the peer server start.
     fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {

@@ -30,9 +30,9 @@ pub use ending::{Expelled, Insecure, Restart};
 use front::{CallQueues, ClientServers, StartupParts};
 use mks_epoch_log::marks::MarkedStore;
 use mks_epoch_log::storage::RetryingStore;
-use mks_epoch_log::{EpochLog as _, Options as RaftOptions, RaftLog, Timing};
+use mks_epoch_log::{EpochLog as _, Identity, Options as RaftOptions, RaftLog, Timing};
 use mks_format::keys::ClusterKeys;
-use mks_logic::cluster::{Addresses, LEVEL, RebuildScope};
+use mks_logic::cluster::{Addresses, KEEPER_WAIT_MS, LEVEL, RebuildScope};
 use mks_logic::port::{ResolverHash, Store};
 use mks_logic::salvage::Salvage;
 use mks_os::clock::wall_ms;
@@ -52,6 +52,7 @@ use rebuild::Rebuilder;
 pub use rebuild::order_by_hand;
 pub use reload::Reload;
 use signals::{OtherSignals, StopSignals};
+use std::convert::Infallible;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -224,8 +225,10 @@ impl StartingNode {
         let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
         let options = raft_options(&config, &addresses, Arc::clone(&log_store) as _, &timers, wire, &basics);
         let options = RaftOptions { directory: rebuilder.directory(), has_lost_log, ..options };
+        let is_member = has_lost_log || Identity::has_cluster(&*opened.store)?;
         let log = tokio::select! {
             log = RaftLog::start(options) => log.map_err(ending::start_error)?,
+            never = close_connections(&peer), if is_member => match never {},
             broke = front.exited() => return broke,
             _ = stopped.wait_for(|stop| *stop) => return Ok(()),
         };
@@ -240,6 +243,17 @@ impl StartingNode {
         );
         let node = BootedNode { config, basics, opened, timers, log, log_store, rebuilder, salvage, stop, stopped };
         node.serve(peer, gossip, front, queues, tasks).await
+    }
+}
+
+/// Closes the connections to the peer port while a start takes long. Starting nodes wait for a member whose port is open
+/// and silent, so two of them would wait for each other.
+async fn close_connections(peer: &TcpListener) -> Infallible {
+    let mut pause = Duration::from_millis(KEEPER_WAIT_MS);
+    loop {
+        tokio::time::sleep(pause).await;
+        while peer.accept().await.is_ok() {}
+        pause = Duration::from_millis(100);
     }
 }
 

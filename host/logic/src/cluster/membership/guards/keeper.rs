@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long a starting process waits for a silent peer, in milliseconds. TCP, TLS, the greeting and the call take a
 /// round trip each, and the longest supported link has 500 ms. A member that is down delays each start by this time.
+/// One whose port accepts connections is asked again.
 pub const KEEPER_WAIT_MS: u64 = 3_000;
 
 /// The most earlier runs that a data directory lists.

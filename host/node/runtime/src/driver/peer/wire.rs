@@ -72,6 +72,10 @@ impl PeerWire {
 }
 
 impl Wire for PeerWire {
+    fn is_listening<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move { matches!(tokio::time::timeout(REPORT_TIMEOUT, dns::connect(address)).await, Ok(Ok(_))) })
+    }
+
     fn is_own<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let Some(port) = self.own_port.upgrade() else { return false };
