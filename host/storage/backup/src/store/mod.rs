@@ -6,6 +6,7 @@ use crate::target::{Location, Target};
 use bytes::Bytes;
 use std::sync::Arc;
 
+mod credential;
 mod folder;
 mod http;
 mod s3;

@@ -1,15 +1,17 @@
 //! A repository below a prefix of an S3 bucket.
 
+use super::credential::CredentialFiles;
 use super::http::{FailedRequest, Failure, Http};
 use super::{ListedFile, ListedPage, Store, too_large};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::target::{Credentials, Target, read_credential};
+use crate::target::{Credentials, Target};
 use bytes::Bytes;
 use mks_tls::WebTls;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -36,6 +38,8 @@ pub(super) struct S3 {
     /// For uploads to a server that does not know such checksums.
     client_without_checksums: AmazonS3,
     refuses_checksums: AtomicBool,
+    /// `None` if the machine has a role.
+    credential: Option<Arc<CredentialFiles>>,
     bucket: String,
     /// Empty, or with a slash at its end.
     prefix: String,
@@ -68,7 +72,9 @@ impl S3 {
         let is_http = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let tls = if is_http { Ok(WebTls::without_cas()) } else { WebTls::new(target.ca_file.as_deref()) };
         let tls = tls.map_err(|error| Error::invalid(shown(error), "Set `ca_file` to the CA of the S3 server"))?;
-        let mut builder = with_credentials(AmazonS3Builder::new(), target, variable)?
+        let has_files = target.credentials != Credentials::Instance;
+        let credential = has_files.then(|| CredentialFiles::read(target)).transpose()?.map(Arc::new);
+        let mut builder = with_credentials(credential.clone(), variable)
             .with_bucket_name(bucket)
             .with_virtual_hosted_style_request(target.virtual_hosted)
             .with_http_connector(Http::new(tls))
@@ -91,14 +97,31 @@ impl S3 {
             client,
             client_without_checksums: client_without_checksums.map_err(|error| failed(shown(error)))?,
             refuses_checksums: false.into(),
+            credential,
             bucket: bucket.to_owned(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             runtime: Some(runtime.map_err(|error| failed(shown(error)))?),
         })
     }
 
+    /// Runs a request, and repeats it if the server refuses a credential that has been renewed in its files.
+    async fn run<T, F>(&self, path: &str, request: impl Fn(AmazonS3, Path) -> F + Sync) -> RequestResult<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let used = self.credential.as_ref().map(|files| (files, files.current()));
+        let answer = self.run_once(path, &request).await;
+        let kind = refusal(&answer).map(|(status, code)| classify(status, code, None).0);
+        let is_refused = matches!(kind, Some(ErrorKind::Credential | ErrorKind::Denied));
+        if is_refused && used.is_some_and(|(files, used)| files.renew(&used)) {
+            return self.run_once(path, &request).await;
+        }
+        answer
+    }
+
     /// Runs a request on the runtime of this store. Dropping the future aborts the request.
-    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> RequestResult<T>
+    async fn run_once<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> RequestResult<T>
     where
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,
@@ -113,10 +136,11 @@ impl S3 {
     /// Uploads a file with its checksum, unless the server takes only uploads without one.
     async fn upload(&self, path: &str, content: &Bytes, mode: PutMode) -> RequestResult<()> {
         let put = async |client: &AmazonS3| {
-            let client = client.clone();
-            let payload = content.clone().into();
-            let options = mode.clone().into();
-            self.run(path, |_, path| async move { client.put_opts(&path, payload, options).await }).await.map(drop)
+            let request = |_, path| {
+                let (client, payload, options) = (client.clone(), content.clone().into(), mode.clone().into());
+                async move { client.put_opts(&path, payload, options).await }
+            };
+            self.run(path, request).await.map(drop)
         };
         if !self.refuses_checksums.load(Relaxed) {
             let answer = put(&self.client).await;
@@ -154,26 +178,13 @@ impl S3 {
 
 const NOT_S3: &str = "Check that the endpoint is the S3 port of the server, and read the server's log";
 
-fn with_credentials(
-    mut builder: AmazonS3Builder,
-    target: &Target,
-    variable: Environment<'_>,
-) -> Result<AmazonS3Builder> {
-    if target.credentials == Credentials::Instance {
-        let set = ROLE_VARIABLES.into_iter().filter_map(|(name, setting)| Some((setting, variable(name)?)));
-        return Ok(set.fold(builder, |builder, (setting, value)| builder.with_config(setting, value)));
+/// Without the files of a credential, the client asks the cloud for the role of its machine.
+fn with_credentials(files: Option<Arc<CredentialFiles>>, variable: Environment<'_>) -> AmazonS3Builder {
+    if let Some(files) = files {
+        return AmazonS3Builder::new().with_credentials(files);
     }
-    // `Target::location` has checked that both keys have a file. Without them, the client would ask the cloud.
-    for (name, file, setting) in [
-        ("access_key_file", &target.access_key_file, Setting::AccessKeyId),
-        ("secret_key_file", &target.secret_key_file, Setting::SecretAccessKey),
-        ("session_token_file", &target.session_token_file, Setting::Token),
-    ] {
-        if let Some(file) = file {
-            builder = builder.with_config(setting, read_credential(name, file)?);
-        }
-    }
-    Ok(builder)
+    let set = ROLE_VARIABLES.into_iter().filter_map(|(name, setting)| Some((setting, variable(name)?)));
+    set.fold(AmazonS3Builder::new(), |builder, (setting, value)| builder.with_config(setting, value))
 }
 
 fn failure_in(error: &(dyn std::error::Error + 'static)) -> Option<FailedRequest> {
@@ -278,7 +289,7 @@ impl Store for S3 {
     }
 
     async fn list(&self, folder: &str, page_token: Option<String>) -> Result<ListedPage> {
-        let list = |client: AmazonS3, folder: Path| async move {
+        let list = |client: AmazonS3, folder: Path, page_token| async move {
             let prefix = format!("{folder}/");
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = client.list_paginated(Some(&prefix), options).await?;
@@ -288,19 +299,20 @@ impl Store for S3 {
             });
             Ok((files.collect(), page.page_token))
         };
-        self.run(folder, list).await.map_err(|failure| self.explain("list", folder, failure))
+        let answer = self.run(folder, |client, folder| list(client, folder, page_token.clone())).await;
+        answer.map_err(|failure| self.explain("list", folder, failure))
     }
 
     async fn list_root(&self) -> Result<Vec<String>> {
-        let prefix = self.prefix.clone();
-        let list = |client: AmazonS3, _| async move {
+        let list = |client: AmazonS3, prefix: String| async move {
             let options = PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };
             let page = client.list_paginated(Some(&prefix), options).await?.result;
             let paths = page.common_prefixes.into_iter().chain(page.objects.into_iter().map(|file| file.location));
             // Web consoles create a folder as an empty file that is named like the prefix.
             Ok(paths.filter_map(|path| Some(path.as_ref().strip_prefix(&prefix)?.to_owned())).collect())
         };
-        self.run("", list).await.map_err(|failure| self.explain("list", "", failure))
+        let answer = self.run("", |client, _| list(client, self.prefix.clone())).await;
+        answer.map_err(|failure| self.explain("list", "", failure))
     }
 }
 
@@ -313,6 +325,31 @@ mod tests {
     const ROLE: &str = r#"{
         "AccessKeyId": "role-key", "SecretAccessKey": "secret", "Token": "session", "Expiration": "2099-01-01T00:00:00Z"
     }"#;
+
+    #[tokio::test]
+    async fn a_credential_that_is_renewed_in_its_files_replaces_a_refused_one() {
+        let endpoint = proxy(String::new(), |head| {
+            if head.contains("Credential=renewed/") {
+                Treatment::Answer("")
+            } else {
+                Treatment::Refuse(400, "ExpiredToken")
+            }
+        });
+        let key = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&key, "expired").unwrap();
+        let target = Target {
+            url: "s3://bucket".into(),
+            endpoint,
+            access_key_file: Some(key.path().into()),
+            secret_key_file: Some(key.path().into()),
+            ..Target::default()
+        };
+        let store = S3::in_environment(&target, "bucket", "", &|_| None).unwrap();
+        assert_eq!(store.put("a", "content".into()).await.unwrap_err().kind(), ErrorKind::Credential);
+        std::fs::write(&key, "renewed").unwrap();
+        let (one, other) = tokio::join!(store.put("a", "content".into()), store.put("b", "content".into()));
+        one.and(other).unwrap();
+    }
 
     #[tokio::test]
     async fn instance_credentials_come_from_the_service_that_the_environment_names() {
