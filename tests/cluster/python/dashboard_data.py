@@ -60,6 +60,9 @@ def the_list_has_sizes_lifetimes_and_previews() -> None:
     visit("data?keyspace=default&prefix=order", "Found 2 keys.")
     expected = ["order:1", ORDER, f"{len(ORDER)} B", "in 10 h", "order:2/ scan", "0xff00fe", "3 B", "never"]
     assert texts("[aria-label=Keys] td") == expected, text()
+    assert texts(".binary") == ["0xff00fe"], text()
+    visit("data?keyspace=missing", "There is no keyspace")
+    assert "Keys that begin with" in text()
     visit("data?keyspace=default", "Found 5 keys.")
     assert MARKUP in texts(".preview") and not texts("img"), text()
     screenshot("keys")
@@ -71,7 +74,7 @@ def json_is_indented_and_keeps_its_digits() -> None:
     visit("key?key=order:1", "12345678901234567890")
     wait_for_data("All owners agree.")
     assert texts(".json") == [INDENTED] and not texts("img"), text()
-    assert texts(".owners > .ok") == ["n1", "n2", "n3"]
+    assert texts(".owners > .ok") == ["n1", "n2", "n3"] and "This page shows the state at" in text()
     screenshot("json")
     others = ["{broken", "12", "[" * 1000 + "]" * 1000]
     assert script('return import("./value.js").then((m) => arguments[0].map(m.indented))', others) == [None] * 3

@@ -2,7 +2,7 @@
 
 import { admin } from "./api.js";
 import { address, field, h, quiet, table, toned } from "./dom.js";
-import { bytesOf, count, moment, shown, size, span, textOf } from "./format.js";
+import { binaryMark, bytesOf, count, moment, shown, size, span, textOf } from "./format.js";
 
 /** Characters of a key that its row shows. */
 const KEY_MAX = 120;
@@ -14,7 +14,7 @@ function row(keyspace, found, nowMs, opensSortKey) {
   const start = sort_base64 ? { prefix_base64: sort_base64 } : sort ? { prefix: sort } : null;
   const href = address("key", { keyspace, ...(key_base64 ? { key_base64 } : { key }), ...(opensSortKey && start) });
   const link = h("a", { href }, shown(bytesOf(key, key_base64), KEY_MAX));
-  const preview = textOf(bytesOf(found.preview, found.preview_base64));
+  const preview = bytesOf(found.preview, found.preview_base64);
   const lacking = h("span", { class: "quiet" }, truncated === undefined ? "(no preview)" : "(empty)");
   return [
     h("span", { class: "name" }, link, start && h("small", {}, "/ ", shown(bytesOf(sort, sort_base64), KEY_MAX))),
@@ -22,7 +22,7 @@ function row(keyspace, found, nowMs, opensSortKey) {
       "span",
       { class: "preview" },
       values > 1 && toned("note", `${values} siblings`),
-      preview ? h("code", {}, preview, truncated && "…") : lacking,
+      preview.length > 0 ? h("code", binaryMark(preview), textOf(preview), truncated && "…") : lacking,
     ),
     size(found.value_bytes),
     expires_ms
@@ -87,10 +87,13 @@ export async function data(query, { readable }) {
     form("data", "Search", prefix, h("label", { class: "choice" }, h("input", box), "Only with siblings")),
     form("key", "Open", field("Key", { name: "key", required: true })),
   ];
+  const isUnknown = !all.some(({ name }) => name === chosen);
+  const unknown = h("p", {}, toned("warning", `There is no keyspace "${chosen}", or your user may not see it.`));
+  const found = chosen === null ? [] : isUnknown ? [unknown] : await results(chosen, query);
   return [
     h("h1", {}, "Data"),
     readable.length > 0 ? h("div", { class: "forms" }, ...forms) : quiet("Your user may read no keyspace."),
-    ...(chosen === null ? [] : await results(chosen, query)),
+    ...found,
     h("h2", {}, "Keyspaces"),
     table("Keyspaces", header, rows),
   ];

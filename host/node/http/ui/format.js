@@ -70,15 +70,23 @@ function escaped(character) {
   return character <= " " ? `\\x${code.padStart(2, "0")}` : `\\u${code.padStart(4, "0")}`;
 }
 
-/** Bytes as visible text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
-export function textOf(bytes) {
+/** Null if the bytes are not UTF-8. @param {Uint8Array} bytes */
+function decoded(bytes) {
   try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
-    return text.replace(text.trim() ? UNREADABLE : /\s/g, escaped);
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    return `0x${hex(bytes)}`;
+    return null;
   }
 }
+
+/** Bytes as visible text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
+export function textOf(bytes) {
+  const text = decoded(bytes);
+  return text?.replace(text.trim() ? UNREADABLE : /\s/g, escaped) ?? `0x${hex(bytes)}`;
+}
+
+/** The attributes that tell hexadecimal digits from a text that looks like them. @param {Uint8Array} bytes */
+export const binaryMark = (bytes) => ({ class: decoded(bytes) === null && "binary" });
 
 /** The beginning of a key or value. @param {Uint8Array} bytes */
 export function shown(bytes, characters = SHOWN_MAX) {
@@ -86,5 +94,5 @@ export function shown(bytes, characters = SHOWN_MAX) {
   const text = textOf(bytes);
   // A cut between the halves of a surrogate pair would show a character that is not there.
   const head = text.slice(0, characters).replace(/[\ud800-\udbff]$/, "");
-  return h("code", {}, head, head !== text && `… (${size(bytes.length)} in all)`);
+  return h("code", binaryMark(bytes), head, head !== text && `… (${size(bytes.length)} in all)`);
 }

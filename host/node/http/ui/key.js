@@ -2,7 +2,7 @@
 
 import { admin } from "./api.js";
 import { address, field, h, quiet, table, toned } from "./dom.js";
-import { bytesOf, hex, moment, shown, size, timestamp } from "./format.js";
+import { bytesOf, clock, hex, moment, shown, size, timestamp } from "./format.js";
 import { state } from "./nodes.js";
 import { download, forgetDownloads, whole } from "./value.js";
 
@@ -106,7 +106,7 @@ export async function key(query) {
       h("a", { href: address("data", { keyspace }) }, keyspace),
       ", and in ",
       h("a", { href: address("ring", { partition }) }, `partition ${partition}`),
-      ". This page repairs nothing.",
+      `. This page shows the state at ${clock(Date.now())} UTC, and repairs nothing.`,
     ),
     h(
       "form",
@@ -120,6 +120,6 @@ export async function key(query) {
     versions(answer),
     next && h("p", {}, h("a", { href: address("key", { ...Object.fromEntries(query), next }) }, "More sort keys")),
     h("h2", {}, "Owners"),
-    table("Owners", ["node", "state", "this read", "zone", "clients"], owners),
+    table("Owners", ["node", "state then", "this read", "zone", "clients"], owners),
   ];
 }

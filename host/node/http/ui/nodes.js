@@ -95,7 +95,12 @@ function reach({ members, reachable, leaving }) {
 function lag({ witness, hints, oldest_hint_ms }) {
   if (witness) return "-";
   if (hints === "0") return "none";
-  return h("span", {}, toned("warning", `up to ${span(oldest_hint_ms)}`), h("small", {}, `${count(hints)} hints`));
+  return h(
+    "span",
+    {},
+    toned("warning", `up to ${span(oldest_hint_ms)}`),
+    h("small", {}, `${count(hints)} ${hints === "1" ? "hint" : "hints"}`),
+  );
 }
 
 /** @param {Regions} answer */
