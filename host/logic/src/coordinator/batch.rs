@@ -48,7 +48,7 @@ pub struct BatchOp {
     /// For an item, the next one of its key, which starts when it has ended.
     successors: BTreeMap<u32, (u32, Request)>,
     /// For an item, the earlier one of its key whose place it has taken.
-    replaced: BTreeMap<u32, u32>,
+    replaced: BTreeMap<u32, (u32, Request)>,
     /// Whether the node is starting the ready items right now.
     pub is_starting: bool,
 }
@@ -85,19 +85,18 @@ impl BatchOp {
         self.successors.insert(previous, (item, request));
     }
 
-    /// Adds an item that overwrites `previous`. That one is not written, and gets the same reply.
+    /// Adds an item that overwrites `previous`. That one gets the same reply, and is not written, unless an owner's
+    /// validator refuses this one.
     pub fn add_instead_of(&mut self, previous: u32, item: u32, request: Request) {
-        if let Ok(at) = self.ready.binary_search_by_key(&previous, |(item, _)| *item) {
-            self.ready[at].1 = None;
-        }
-        self.replaced.insert(item, previous);
+        let at = self.ready.binary_search_by_key(&previous, |(item, _)| *item).ok();
+        self.replaced.extend(at.and_then(|at| self.ready[at].1.take()).map(|earlier| (item, (previous, earlier))));
         self.add(item, request);
     }
 
     /// The size of the items that wait for another one.
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
-        self.successors.values().map(|(_, request)| request.bytes()).sum()
+        self.successors.values().chain(self.replaced.values()).map(|(_, request)| request.bytes()).sum()
     }
 
     /// Takes the next item that can start.
@@ -126,16 +125,17 @@ impl BatchOp {
             self.current_bytes += current.value_bytes();
         }
         loop {
-            let next = match self.successors.remove(&item) {
-                Some((next, request)) if is_settled(&reply) => {
-                    self.ready.push_back((next, Some(request)));
-                    None
-                }
-                Some((next, _)) => Some(next),
-                None => self.replaced.remove(&item),
-            };
-            let Some(next) = next else { break };
-            self.record(core::mem::replace(&mut item, next), reply.clone());
+            let is_refused = matches!(reply, Err(OpError::ValueRefused { .. }));
+            let successor = self.successors.remove(&item).map(|next| (next, is_settled(&reply)));
+            let waiting = successor.or_else(|| self.replaced.remove(&item).map(|earlier| (earlier, is_refused)));
+            let Some(((next, request), may_start)) = waiting else { break };
+            if may_start {
+                self.ready.push_back((next, Some(request)));
+                break;
+            }
+            // A refusal is about one value, so no other item shares it.
+            let shared = if is_refused { Err(OpError::Overtaken) } else { reply.clone() };
+            self.record(core::mem::replace(&mut item, next), core::mem::replace(&mut reply, shared));
         }
         self.record(item, reply);
         if self.pending > 0 {
@@ -151,7 +151,8 @@ mod tests {
     use super::*;
     use crate::model::time::Hlc;
     use crate::model::version::Version;
-    use crate::testing::version;
+    use crate::protocol::operation::Operation;
+    use crate::testing::{key, version};
 
     #[test]
     fn replies_are_in_the_order_of_the_items() {
@@ -171,6 +172,28 @@ mod tests {
         assert_eq!(batch.replied(0, good(9)), None, "an item is answered once");
         let replies = vec![Err(OpError::NoOwner), good(1), good(2)];
         assert_eq!(batch.replied(1, good(1)), Some(Ok(Answer::Batch { replies })));
+    }
+
+    #[test]
+    fn no_item_gets_the_refusal_of_another_value() {
+        let put = || Request::new(Operation::Put { key: key("k"), value: "v".into() });
+        let refused = |retried| Err(OpError::ValueRefused { reason: "invalid".into(), retried });
+        let started = |batch: &mut BatchOp| batch.take_ready().map(|(item, _)| item);
+
+        let mut batch = BatchOp::new(3, None);
+        batch.add(0, put());
+        batch.add_instead_of(0, 1, put());
+        batch.add_instead_of(1, 2, put());
+        assert_eq!([started(&mut batch), started(&mut batch)], [Some(2), None]);
+        assert_eq!((batch.replied(2, refused(false)), started(&mut batch)), (None, Some(1)));
+        let replies = vec![Err(OpError::NoOwner), Err(OpError::NoOwner), refused(false)];
+        assert_eq!(batch.replied(1, Err(OpError::NoOwner)), Some(Ok(Answer::Batch { replies })));
+
+        let mut batch = BatchOp::new(2, None);
+        batch.add(0, put());
+        batch.add_after(0, 1, put());
+        let replies = vec![refused(true), Err(OpError::Overtaken)];
+        assert_eq!(batch.replied(0, refused(true)), Some(Ok(Answer::Batch { replies })));
     }
 
     #[test]
