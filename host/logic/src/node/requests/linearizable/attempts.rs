@@ -29,7 +29,7 @@ impl Node {
         if let Waiter::Item { batch, item } = waiter
             && let Some(Op { kind: OpKind::Batch(op), .. }) = self.ops.get(&batch)
         {
-            request.retried |= op.has_successor(item);
+            request.retried |= request.condition.is_some() && op.has_successor(item);
         }
     }
 
