@@ -88,14 +88,15 @@ pub enum Lifetime {
 impl Lifetime {
     /// Whether an earlier attempt may have given `version` its expiry.
     ///
-    /// Another write with the same TTL looks alike. So a retry counts the TTL again, which it can't do after the expiry.
+    /// Another write with the same TTL looks alike. So a retry counts the TTL again, unless the value has expired.
     fn fits(self, version: &Version, wall_ms: u64) -> bool {
         match self {
             Self::Until(expires_ms) => version.expires_ms == expires_ms,
             Self::Counted { ttl_ms, skew_ms } => {
                 let changed_ms = last_change(version).ms();
                 let starts = changed_ms.saturating_sub(RUN_MS + skew_ms)..=changed_ms + skew_ms;
-                version.expires_ms > wall_ms && starts.contains(&version.expires_ms.saturating_sub(ttl_ms))
+                let start_ms = version.expires_ms.checked_sub(ttl_ms);
+                version.expires_ms > wall_ms && start_ms.is_some_and(|start_ms| starts.contains(&start_ms))
             }
         }
     }
