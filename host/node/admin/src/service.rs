@@ -340,7 +340,7 @@ impl Admin for AdminService {
         let caller = Caller::of(&request)?;
         let (sign, pieces) = signer_and_message(request);
         let installed = self.answer(self.install(pieces, sign).await)?.into_inner();
-        let progress = plugins::progress(self.handle.clone(), installed).map(move |mut progress| {
+        let progress = plugins::progress(self.clone(), installed).map(move |mut progress| {
             hide_samples(&caller, progress.iter_mut().flat_map(|progress| &mut progress.plugin));
             progress
         });

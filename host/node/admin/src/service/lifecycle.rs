@@ -18,7 +18,7 @@ use tonic::Request;
 
 /// How long a call waits for all members to apply the removal of a keyspace, or its new validator.
 const ALL_WAIT: Duration = Duration::from_secs(5);
-/// How long a call waits for the reachable members to serve a new keyspace.
+/// How long a call waits for the reachable members to serve a new keyspace or plugin.
 const CREATE_WAIT: Duration = Duration::from_secs(2);
 /// The first and the longest pause before a member is asked for its epoch again.
 const POLL_FIRST: Duration = Duration::from_millis(5);
@@ -78,7 +78,7 @@ impl AdminService {
             Err(fault) => return Err(fault),
         };
         self.handle.plugins.prepare(&keyspace).await;
-        self.wait_for_peers(response.epoch).await;
+        self.wait_until_served(response.epoch).await;
         Ok(self.with_tombstones(response).await)
     }
 
@@ -102,8 +102,10 @@ impl AdminService {
         Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, found_validator, copies, &state) })
     }
 
-    /// Waits until the reachable members serve `epoch`. A program uses its new keyspace at once, and through any node.
-    async fn wait_for_peers(&self, epoch: u64) {
+    /// Waits until the reachable members serve `epoch`, which this node has applied. A program uses its new keyspace or
+    /// plugin at once, and through any node.
+    pub(super) async fn wait_until_served(&self, epoch: u64) {
+        self.handle.catch_up().await;
         let state = self.committed_state();
         let view = self.handle.view.load_full();
         let peers = view.peers.iter().filter(|peer| peer.is_reachable() && !view.speed.stalled.contains(&peer.node));

@@ -233,11 +233,12 @@ async fn receive_upload(
 
 /// Streams the progress of a plugin's installation, until all members have the plugin or the plugin is quarantined.
 pub(super) fn progress(
-    handle: Handle,
+    service: AdminService,
     Installed { hash, is_added }: Installed,
 ) -> BoxStream<'static, Result<InstallPluginProgress, Status>> {
-    let next = move |cursor: Option<(Handle, u32)>| async move {
-        let (handle, turn) = cursor?;
+    let next = move |cursor: Option<(AdminService, u32)>| async move {
+        let (service, turn) = cursor?;
+        let handle = &service.handle;
         let mut states = handle.epoch_log.watch();
         if turn > 0 {
             // Wait for the cluster state to change. Time out so that the client gets a progress update at least once
@@ -249,11 +250,14 @@ pub(super) fn progress(
             let removed = Fault::new(Reason::UnknownPlugin, "the plugin was removed in the meantime");
             return Some((Err(removed.into()), None));
         };
+        if let Some(armed) = plugin.armed {
+            service.wait_until_served(armed.0).await;
+        }
         let ended = plugin.armed.is_some() || plugin.quarantine.is_some();
         let plugin = Some(plugin_to_wire(&handle.plugins, &state, hash, plugin));
-        Some((Ok(InstallPluginProgress { plugin, added: is_added }), (!ended).then_some((handle, turn + 1))))
+        Some((Ok(InstallPluginProgress { plugin, added: is_added }), (!ended).then_some((service, turn + 1))))
     };
-    stream::unfold(Some((handle, 0)), next).boxed()
+    stream::unfold(Some((service, 0)), next).boxed()
 }
 
 /// Finds a plugin by its name or by a prefix of its hash.
