@@ -18,16 +18,17 @@ const CRATE_LINES_MAX: usize = 28_000;
 /// The simulator needs all of this crate optimised, so a split would save nothing.
 const LARGE_CRATE: &str = "host/logic";
 /// The crates of this workspace that each crate may depend on, without their prefix `mks-`.
-const EDGES: [(&str, &str); 25] = [
+const EDGES: [(&str, &str); 26] = [
     ("host/base/pacing", ""),
+    ("host/base/sectors", ""),
     ("host/logic", "pacing"),
-    ("host/storage/store", "logic"),
-    ("host/wasm/sandbox", "laws logic"),
+    ("host/storage/store", "logic sectors"),
+    ("host/wasm/sandbox", "laws logic sectors"),
     ("host/wasm/toolchain", ""),
     ("host/wasm/builtin", "sandbox toolchain"),
     ("proto", ""),
     ("host/base/tls", "proto"),
-    ("host/storage/backup", "logic pacing tls"),
+    ("host/storage/backup", "logic pacing sectors tls"),
     ("host/node/os", "logic tls"),
     ("host/node/format", "guest-sdk logic proto"),
     ("host/node/epoch-log", "format logic os pacing"),

@@ -246,8 +246,8 @@ impl StartingNode {
     }
 }
 
-/// Closes the connections to the peer port while a start takes long. Starting nodes wait for a member whose port is open
-/// and silent, so two of them would wait for each other.
+/// Closes the connections to the peer port while a start takes long. Starting nodes wait for a member whose port is
+/// open and silent, so two of them would wait for each other.
 async fn close_connections(peer: &TcpListener) -> Infallible {
     let mut pause = Duration::from_millis(KEEPER_WAIT_MS);
     loop {

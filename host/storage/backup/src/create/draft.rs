@@ -230,7 +230,7 @@ impl ManifestDraft {
         self.segment.map_or(0..all, |segment| segment.share_of(all))
     }
 
-    /// Makes this segment compare its partitions with the cluster again, because an abandoned run may have finished them.
+    /// Makes this segment compare its partitions with the cluster again. An abandoned run may have finished them.
     /// Returns whether it had finished all of them.
     pub(crate) fn reopen_own_partitions(&mut self) -> bool {
         let own = self.own_partitions();

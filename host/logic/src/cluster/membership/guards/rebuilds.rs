@@ -230,8 +230,8 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Coordinators refuse the requests that a loss would mislead. Owners also serve the previous epoch, so two new ones
-    /// make each owner that knows of a new loss refuse the coordinators that don't.
+    /// Coordinators refuse the requests that a loss would mislead. Owners also serve the previous epoch, so two new
+    /// ones make each owner that knows of a new loss refuse the coordinators that don't.
     const fn fence_uninformed_coordinators(&mut self) {
         if self.level >= LOST_RECORDS_LEVEL {
             self.epoch.0 += 2;
@@ -287,8 +287,8 @@ impl State {
         Ok(())
     }
 
-    /// The keyspaces in which too few complete owners were left when `node` fetched `partition`, with each owner that is
-    /// in doubt.
+    /// The keyspaces in which too few complete owners were left when `node` fetched `partition`, with each owner that
+    /// is in doubt.
     fn losses_of(&self, node: NodeId, partition: PartitionId) -> Vec<((KeyspaceId, PartitionId), NodeId)> {
         let mut lost = Vec::new();
         for (id, replication) in self.keyspaces.keys().filter_map(|id| Some((*id, self.replication(*id)?))) {
