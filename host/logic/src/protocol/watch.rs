@@ -7,6 +7,9 @@ use crate::protocol::page::{Listed, Show, Span};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+/// The longest pause before a watcher gets a key again whose siblings its resolver has failed to merge.
+pub const REMERGE_MS_MAX: u64 = 60_000;
+
 /// One long poll by which a watching client requests the changes of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Poll {

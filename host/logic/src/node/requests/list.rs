@@ -234,7 +234,8 @@ impl Node {
             return self.on_filtered(step, tag, findings);
         }
         let wall_ms = self.view.time_passed(step.now).unix_ms();
-        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { waiter, kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let is_watch = matches!(waiter, Waiter::Watch(_));
         let policy = op.policy();
         let show = op.listing().show;
         let shows_deletes = op.shows_deletes();
@@ -269,6 +270,10 @@ impl Node {
                 (output, _) => {
                     let is_overloaded = matches!(output, Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))));
                     let merged = if let Some(PluginOutput::Merge(merged)) = output { merged.ok() } else { None };
+                    let has_verdict = merged.as_ref().is_some_and(|merged| merged.fits(listed.versions.len()));
+                    if is_watch && !has_verdict && policy.role == Role::ReadMerger {
+                        self.note_unmerged_for_watch(listed, wall_ms);
+                    }
                     match replica::visible(policy, &listed.key, core::mem::take(&mut listed.versions), merged, wall_ms)
                     {
                         Ok(values) => listed.versions = values,

@@ -28,10 +28,10 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
-use crate::protocol::page::{Listing, Span};
+use crate::protocol::page::{Listed, Listing, Span};
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
-use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, Since};
+use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, REMERGE_MS_MAX, Since};
 use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica;
 use alloc::boxed::Box;
@@ -44,6 +44,8 @@ use log::{ChangeLog, Scope};
 
 /// How long a node serves no watch requests after its store has refused a write. The other owners take over.
 const STORE_PAUSE_US: u64 = 2_000_000;
+/// The shortest pause before a watcher gets a key again whose siblings were not merged.
+const REMERGE_MS_MIN: u64 = 1_000;
 /// How often a node checks for partitions that are no longer watched.
 const SWEEP_US: u64 = 1_000_000;
 
@@ -385,6 +387,14 @@ impl Node {
         if let Some(first_ms) = ends().filter(|ms| *ms > 0).min().filter(|first| ends().any(|ms| ms != *first)) {
             self.watches.expiries.add(first_ms, key, self.view.place_of(key));
         }
+    }
+
+    /// Notes that a watcher gets siblings because their resolver has failed, and so must get the key again. The pause
+    /// is their age, so it doubles while the resolver keeps failing.
+    pub(crate) fn note_unmerged_for_watch(&mut self, Listed { key, versions, .. }: &Listed, wall_ms: u64) {
+        let written_ms = versions.iter().map(|version| version.written.ms()).max().unwrap_or_default();
+        let pause_ms = wall_ms.saturating_sub(written_ms).clamp(REMERGE_MS_MIN, REMERGE_MS_MAX);
+        self.watches.expiries.add_retry(wall_ms + pause_ms, key, self.view.place_of(key));
     }
 
     /// Reports the merged values of which a sibling has expired. Stops logging the changes of partitions that no

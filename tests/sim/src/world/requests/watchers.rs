@@ -19,7 +19,7 @@ use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::page::{Listed, Listing, Show, Span};
 use mks_logic::protocol::request::Request;
-use mks_logic::protocol::watch::{Cursor, Poll, Polled, Since};
+use mks_logic::protocol::watch::{Cursor, Poll, Polled, REMERGE_MS_MAX, Since};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -219,6 +219,9 @@ impl World {
             return;
         }
         self.repair_all(nodes);
+        let has_siblings = |watcher: &Watcher| watcher.copy.values().any(|listed| listed.versions.len() > 1);
+        let is_unmerged = |world: &Self| world.sim.plan.workload.is_merged() && world.watchers.iter().any(has_siblings);
+        self.advance_while(self.sim.now_us + REMERGE_MS_MAX * MS, is_unmerged);
         let begun_us = self.sim.now_us;
         let polls = self.watchers.iter().flat_map(|watcher| &watcher.partitions);
         for ticket in polls.filter_map(|poll| poll.ticket).collect::<Vec<_>>() {

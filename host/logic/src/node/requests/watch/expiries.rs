@@ -1,5 +1,5 @@
 //! The times at which watched values change without a write: a resolver has merged them from siblings, and one of
-//! those expires before the others.
+//! those expires before the others. Or the resolver has failed, and gets another try.
 
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,13 @@ impl Expiries {
             self.keys.insert(entry);
         } else {
             self.places.entry(place).and_modify(|earliest| *earliest = at_ms.min(*earliest)).or_insert(at_ms);
+        }
+    }
+
+    /// Like [`Self::add`], unless the key is due by then anyway. Otherwise each of its watchers would add more tries.
+    pub(super) fn add_retry(&mut self, at_ms: u64, key: &Key, place: Place) {
+        if self.keys.iter().take_while(|(due_ms, _)| *due_ms <= at_ms).all(|(_, other)| other != key) {
+            self.add(at_ms, key, place);
         }
     }
 
