@@ -42,7 +42,10 @@ pub(super) fn coordinates(request: &Request, machine: &Machine) -> bool {
         Operation::Delete { key } if state.keyspaces.get(&key.keyspace).is_some_and(Keyspace::typed) => true,
         Operation::Put { key, .. } | Operation::Delete { key } => {
             let home = request.reach.home(state, machine.id);
-            state.owners_in(key.place(state.partition_bits).partition, key.keyspace, home).has(machine.id)
+            // An owner forwards writes until the cluster has admitted its process.
+            let is_admitted = state.members.get(&machine.id).is_some_and(|member| member.boot_id == machine.boot_id);
+            is_admitted
+                && state.owners_in(key.place(state.partition_bits).partition, key.keyspace, home).has(machine.id)
         }
         // A non-owner forwards the retry to the owner that knows the request id.
         Operation::Apply { .. } | Operation::PutState { .. } => true,
