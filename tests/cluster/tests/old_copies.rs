@@ -98,7 +98,9 @@ async fn a_snapshot_waits_for_mark_keepers_that_hang() {
     cluster.node(1).signal("STOP");
     let before = cluster.node(3).log().len();
     cluster.node_mut(3).start();
-    let waits = async |cluster: &Cluster| cluster.node(3).log()[before..].contains("runs and does not answer");
+    // The second warning comes after a handshake has timed out.
+    let waits =
+        async |cluster: &Cluster| cluster.node(3).log()[before..].matches("runs and does not answer").count() > 1;
     cluster.eventually("the snapshot waits for node 1", waits).await;
     cluster.node(1).signal("CONT");
     assert_expelled(cluster.node_mut(3));

@@ -130,11 +130,13 @@ async fn query_all(options: &Options, addresses: &[String]) -> Vec<(String, Seed
 
 /// Asks a mark keeper for as long as its process is there and only slow. It may be the only one that knows an old copy.
 async fn query_keeper(options: &Options, address: &str) -> SeedStatus {
-    let mut reported = Instant::now();
+    let (mut reported, mut was_slow) = (Instant::now(), false);
     loop {
         let began = Instant::now();
         let seed = query(options, address).await;
-        let is_slow = matches!(seed, SeedStatus::NoResponse(_)) && began.elapsed() >= SLOW_FROM;
+        // Calls share a connection, so the timeout of its handshake may end one of them early.
+        let follows_slow = std::mem::replace(&mut was_slow, began.elapsed() >= SLOW_FROM);
+        let is_slow = matches!(seed, SeedStatus::NoResponse(_)) && (was_slow || follows_slow);
         let is_decided = options.marks.refusal().borrow().is_some() || *options.marks.removal().borrow();
         if !is_slow || is_decided || !options.wire.is_listening(address).await {
             return seed;
