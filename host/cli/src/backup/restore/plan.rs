@@ -12,7 +12,7 @@ use crate::ui::units;
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
-use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin, Totals};
+use mks_backup::{Definition, Manifest, PluginInfo, StoredKeyspace, StoredPlugin, StoredRole, Totals};
 use mks_client::{ALL_REGIONS, Client, Error, Retry};
 use mks_format::keyspace::definition_message;
 use mks_logic::cluster::{Keyspace, N_DEFAULT};
@@ -263,11 +263,16 @@ impl<'a> RestorePlan<'a> {
         Ok(plan)
     }
 
-    /// The plugins that new keyspaces need. A restore of all keyspaces also brings back the other plugins.
+    /// The plugins that new keyspaces need, and the filters that their readers may use. A restore of all keyspaces also
+    /// brings back the other plugins.
     fn wanted_plugins(&self, manifest: &'a Manifest, wants_all: bool) -> Vec<(&'a StoredPlugin, bool)> {
         let all =
             manifest.plugins.iter().map(|plugin| (plugin, self.steps.iter().any(|step| step.needs_plugin(plugin))));
-        all.filter(|(_, is_needed)| *is_needed || wants_all).collect()
+        let creates = self.steps.iter().any(|step| step.found == ExistingKeyspace::Nothing);
+        let is_filter = |PluginInfo { role, hash, .. }: &PluginInfo| {
+            *role == StoredRole::Inspector && manifest.validators.values().all(|validator| validator != hash)
+        };
+        all.filter(|(plugin, is_needed)| *is_needed || wants_all || creates && is_filter(&plugin.info)).collect()
     }
 
     /// Gives up the new keyspaces that need a plugin, because that can't be installed.

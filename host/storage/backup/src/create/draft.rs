@@ -5,7 +5,7 @@ use super::copier::PartitionCopier;
 use super::source::{BackupSource, CreateOptions, Segment};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
-use crate::format::catalog::{Catalog, Definition, PluginInfo};
+use crate::format::catalog::{Catalog, Definition, PluginInfo, StoredRole};
 use crate::format::layout::Part;
 use crate::format::manifest::{Lacking, Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
 use crate::format::parts::{Checkpoint, KeyspaceSlice};
@@ -124,7 +124,9 @@ impl ManifestDraft {
             }
         }
         for plugin in &now.plugins {
-            if (!self.is_chosen || self.uses(plugin)) && !self.catalog.plugins.contains(plugin) {
+            // Readers of any keyspace may use an inspector as their filter.
+            let is_wanted = !self.is_chosen || plugin.role == StoredRole::Inspector || self.uses(plugin);
+            if is_wanted && !self.catalog.plugins.contains(plugin) {
                 self.catalog.plugins.push(plugin.clone());
             }
         }

@@ -141,6 +141,15 @@ async fn writes_during_a_backup_leave_its_digests_right() {
 }
 
 #[tokio::test]
+async fn a_backup_of_one_keyspace_has_the_filters() {
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 10).with_carts());
+    cluster.state().catalog.plugins[0].role = crate::StoredRole::Inspector;
+    let options = CreateOptions { keyspaces: vec!["orders".into()], ..named("orders") };
+    let manifest = cluster.back_up_with(&repository, &options).await.unwrap().manifest;
+    assert_eq!(repository.plugin(&manifest.plugins[0]).await.unwrap(), COMPONENT);
+}
+
+#[tokio::test]
 async fn each_keyspace_builds_on_the_latest_backup_that_has_it() {
     let (repository, cluster) = (in_memory(), Cluster::new(1, 100).with_carts());
     for (name, plugins) in [("orders", 0), ("carts", 1)] {
