@@ -89,6 +89,11 @@ impl Disk {
         *self.bad_sector.as_ref().expect("the disk is worn").lock() = Some(BadSector { file, start, modified });
     }
 
+    /// Makes all sectors readable again, as a drive does that remaps one.
+    pub fn remap(&self) {
+        self.bad_sector.iter().for_each(|sector| *sector.lock() = None);
+    }
+
     fn is_unreadable(&self, thread: u32, read: Read) -> bool {
         let is_hit = |sector: &BadSector| sector.is_hit(thread, read) == Some(true);
         self.bad_sector.as_ref().is_some_and(|sector| sector.lock().as_ref().is_some_and(is_hit))

@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Sets the disk for the next starts.
-    pub(crate) fn set_disk(&mut self, disk: Option<Disk>) {
+    pub fn set_disk(&mut self, disk: Option<Disk>) {
         self.disk = disk;
     }
 

@@ -4,16 +4,17 @@ mod model;
 mod world;
 
 use mks_client::Client;
-use mks_tests_cluster::Cluster;
+use mks_tests_cluster::{Cluster, skipped};
 use model::Workload;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use world::{Action, Fault, STEADY, World};
 
 const ACTIONS: [Action; 5] = [Action::Resize, Action::Replace, Action::Copies, Action::Backup, Action::Restore];
-const FAULTS: [Fault; 4] = [Fault::Kill, Fault::KillTwo, Fault::Pause, Fault::NewDisk];
-/// The id of a node is the last byte of its address.
-const IDS_MAX: u64 = 250;
+const FAULTS_OF_PROCESSES: [Fault; 5] = [Fault::Kill, Fault::KillTwo, Fault::Pause, Fault::Isolate, Fault::CutOneWay];
+const FAULTS_OF_DISKS: [Fault; 2] = [Fault::NewDisk, Fault::BadSector];
+/// Each round adds at most one node, whose id is the last byte of its address.
+const ROUNDS_MAX: u8 = 245;
 /// A shorter run ends before the caches are full.
 const LEVELLED_AFTER_ROUNDS: usize = 60;
 
@@ -21,7 +22,8 @@ async fn round(world: &mut World, workload: &Workload) {
     world.wake_replaced();
     let action = world.pick(&ACTIONS);
     // Two lost disks may lose acknowledged writes.
-    let fault = world.pick(&FAULTS[..FAULTS.len() - usize::from(action == Action::Replace)]);
+    let of_disks = if action == Action::Replace { &[][..] } else { &FAULTS_OF_DISKS };
+    let fault = world.pick(&[&FAULTS_OF_PROCESSES, of_disks].concat());
     let (offset_ms, duration_ms) = (world.pick(&[-3_000_i64, 0, 100, 500, 1_500]), world.pick(&[0, 3_000, 6_000]));
     let arguments = world.prepare(action).await;
     println!("`mks {arguments}`, and {fault:?} {offset_ms} ms after it");
@@ -56,14 +58,17 @@ fn usage(pid: u32) -> [usize; 2] {
     [memory.parse().unwrap(), std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()]
 }
 
-/// Runs rounds on one cluster while `goes_on` allows another, given the number of the past ones.
-async fn run(seed: u64, goes_on: impl Fn(usize) -> bool) {
+/// Runs up to `rounds` rounds on one cluster, while `goes_on` allows another.
+///
+/// # Errors
+/// If this machine can't cut links or fail reads.
+async fn run(seed: u64, rounds: u8, goes_on: impl Fn() -> bool) -> Result<(), String> {
     println!("seed {seed}");
-    let mut world = World::start(seed).await;
+    let mut world = World::start(seed, rounds).await?;
     let client = Client::connect([&world.shell.addresses]).await.unwrap();
     let workload = Workload::start(&client.with_deadline(Duration::from_secs(5)));
     let mut usages = Vec::new();
-    while goes_on(usages.len()) && world.last_id < IDS_MAX {
+    while usages.len() < rounds.into() && goes_on() {
         round(&mut world, &workload).await;
         let [kib, descriptors] = usage(world.cluster.node(STEADY).pid());
         usages.push([kib, descriptors]);
@@ -76,11 +81,14 @@ async fn run(seed: u64, goes_on: impl Fn(usize) -> bool) {
             assert!(late <= early + early / 4, "{name}: up to {early} in the first half, and {late} in the second");
         }
     }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn answers_and_diagnoses_are_right_with_a_fixed_seed() {
-    run(1, |rounds| rounds < 10).await;
+    if let Err(reason) = run(1, 10, || true).await {
+        skipped("answers_and_diagnoses_are_right_with_a_fixed_seed", &reason);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,6 +97,6 @@ async fn search() {
     let setting = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let end = Instant::now() + Duration::from_secs(60 * setting("CHAOS_MINUTES").unwrap_or(0));
     for seed in (setting("CHAOS_SEED").unwrap_or(1)..).take_while(|_| Instant::now() < end) {
-        run(seed, |_| Instant::now() < end).await;
+        run(seed, ROUNDS_MAX, || Instant::now() < end).await.unwrap();
     }
 }

@@ -3,8 +3,9 @@
 use super::model::KEYSPACES;
 use crate::backups::Shell;
 use crate::inspectors::wait_latest_level;
+use crate::rebuilds::{files_below, wait_complete};
 use crate::upgrades::next_random;
-use mks_tests_cluster::{Cluster, NodeSetup};
+use mks_tests_cluster::{Cluster, Disk, NodeSetup};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,13 @@ pub(super) enum Fault {
     Kill,
     KillTwo,
     Pause,
+    /// No packet passes between a node and the others. Clients still reach it.
+    Isolate,
+    /// The packets of the others don't reach a node, while its own arrive.
+    CutOneWay,
     NewDisk,
+    /// A node is killed, and then can't read a sector of one file of its engine.
+    BadSector,
 }
 
 pub(super) struct World {
@@ -45,7 +52,8 @@ pub(super) struct World {
     pub(super) shell: Shell,
     /// The members that are meant to run, apart from [`STEADY`].
     others: Vec<u64>,
-    pub(super) last_id: u64,
+    last_id: u64,
+    disk: Disk,
     /// The node that the current action removes.
     leaving: Option<u64>,
     /// The replaced nodes that have not returned yet, with the time of their removal.
@@ -56,9 +64,11 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) async fn start(seed: u64) -> Self {
+    /// Starts three nodes, on a network with room for `spares` more.
+    pub(super) async fn start(seed: u64, spares: u8) -> Result<Self, String> {
+        let disk = Disk::worn()?;
         let setup = |id, usual: NodeSetup| if id == STEADY { usual.with(SMALL_CACHES) } else { usual };
-        let (mut cluster, mut shell) = (Cluster::empty().formed(3, setup), Shell::new());
+        let (mut cluster, mut shell) = (Cluster::empty_on_hosts(3 + spares)?.formed(3, setup), Shell::new());
         wait_latest_level(&cluster).await;
         cluster.reconfigure(1, &NodeSetup::joiner(&[STEADY]));
         cluster.reconfigure(2, &NodeSetup::joiner(&[STEADY]));
@@ -69,7 +79,8 @@ impl World {
         cluster.wait_same_epoch().await;
         shell.succeeds("mks put marker 0; mks backup create $TO_REPO");
         let rng = (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15)) | 1;
-        Self { cluster, shell, others: vec![1, 2], last_id: 3, leaving: None, replaced: Vec::new(), marker: 0, rng }
+        let (others, replaced) = (vec![1, 2], Vec::new());
+        Ok(Self { cluster, shell, others, last_id: 3, disk, leaving: None, replaced, marker: 0, rng })
     }
 
     pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -187,25 +198,63 @@ impl World {
         let victims = Vec::from_iter((0..=usize::from(fault == Fault::KillTwo)).map(|_| self.take_other()));
         self.others.extend(&victims);
         for id in &victims {
-            let node = self.cluster.node_mut(*id);
             match fault {
-                Fault::Pause => node.signal("STOP"),
-                Fault::Kill | Fault::KillTwo | Fault::NewDisk => node.kill(),
+                Fault::Pause => self.cluster.node_mut(*id).signal("STOP"),
+                Fault::Isolate | Fault::CutOneWay => self.cut(*id, fault == Fault::Isolate),
+                Fault::Kill | Fault::KillTwo | Fault::NewDisk | Fault::BadSector => self.cluster.node_mut(*id).kill(),
             }
         }
         victims
     }
 
-    pub(super) async fn heal(&mut self, fault: Fault, victims: &[u64]) {
-        for id in victims {
-            if fault == Fault::NewDisk {
-                std::fs::remove_dir_all(self.cluster.node(*id).data_dir()).unwrap();
-                let is_allowed = async |_: &Cluster| self.shell.run(&format!("mks node rebuild {id}")).status == 0;
-                self.cluster.eventually("the node may return with a new disk", is_allowed).await;
+    fn cut(&self, id: u64, is_both_ways: bool) {
+        for other in self.others.iter().chain(&self.leaving).chain(&[STEADY]).filter(|other| **other != id) {
+            self.cluster.hosts().cut(*other as u8, id as u8);
+            if is_both_ways {
+                self.cluster.hosts().cut(id as u8, *other as u8);
             }
-            let node = self.cluster.node_mut(*id);
-            if fault == Fault::Pause { node.signal("CONT") } else { node.start() }
         }
+    }
+
+    pub(super) async fn heal(&mut self, fault: Fault, victims: &[u64]) {
+        for id in victims.iter().copied() {
+            match fault {
+                Fault::Kill | Fault::KillTwo => self.cluster.node_mut(id).start(),
+                Fault::Pause => self.cluster.node_mut(id).signal("CONT"),
+                Fault::Isolate | Fault::CutOneWay => self.cluster.hosts().heal(),
+                Fault::NewDisk => self.start_on_new_disk(id).await,
+                Fault::BadSector => self.start_with_bad_sector(id).await,
+            }
+        }
+    }
+
+    async fn start_on_new_disk(&mut self, id: u64) {
+        std::fs::remove_dir_all(self.cluster.node(id).data_dir()).unwrap();
+        let is_allowed = async |_: &Cluster| self.shell.run(&format!("mks node rebuild {id}")).status == 0;
+        self.cluster.eventually("the node may return with a new disk", is_allowed).await;
+        self.cluster.node_mut(id).start();
+    }
+
+    /// Returns once the node has healed by itself, so that no later round damages a second copy.
+    async fn start_with_bad_sector(&mut self, id: u64) {
+        let data_dir = self.cluster.node(id).data_dir();
+        // Without its history, the node does not take this for a failing disk.
+        drop(std::fs::remove_file(data_dir.join("rebuilds")));
+        let files = files_below(&data_dir.join("store/live/engine"));
+        let file = self.pick(&Vec::from_iter(&files));
+        // A journal ends in zeros.
+        let middle = std::fs::read(file).unwrap().iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
+        println!("  node {id} can't read {} at {middle}", file.display());
+        self.disk.make_unreadable(file, middle as u64);
+        self.cluster.node_mut(id).set_disk(Some(self.disk.clone()));
+        self.cluster.node_mut(id).start();
+        wait_complete(&self.cluster, id).await;
+        // The node asks for a check of its disk until it is restarted.
+        self.disk.remap();
+        let node = self.cluster.node_mut(id);
+        node.kill();
+        node.set_disk(None);
+        node.start();
     }
 
     /// Waits until all members serve, and `mks doctor` has no warning that the test has caused.

@@ -18,7 +18,7 @@ const QUICK_SCRUB: &str = "[limits]\nscrub_period_ms = 1500";
 /// The exit code of a damaged node that needs a person. After a 7, scripts may delete the data directory.
 const FAILED: Option<i32> = Some(1);
 
-fn files_below(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(directory: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut files = Vec::from_iter(paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }));
     files.sort();
@@ -63,7 +63,7 @@ fn has_damaged_store(node: &Node) -> bool {
 }
 
 /// Waits until a node serves, can read all its records, and counts in all partitions.
-async fn wait_complete(cluster: &Cluster, id: u64) {
+pub(crate) async fn wait_complete(cluster: &Cluster, id: u64) {
     let address = cluster.node(id).client_address().to_string();
     let answer = |command| {
         let output = mks(&["--addr", &address, "--json", command]);
