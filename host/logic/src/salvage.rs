@@ -5,6 +5,7 @@
 
 mod readable;
 pub mod withheld;
+pub mod floor;
 pub mod order;
 pub mod turn;
 #[cfg(test)]

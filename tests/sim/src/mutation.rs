@@ -353,6 +353,14 @@ mutations! {
     RebuiltVotesEarly, "rebuilt-votes-early";
     /// Injected bug: a rebuilt node keeps the outdated records that tombstone GC has purged on the other owners.
     SalvageUnsifted, "salvage-unsifted";
+    /// Injected bug: a store without its floor counts as complete.
+    LostFloorIgnored, "lost-floor-ignored";
+    /// Injected bug: a rebuild that an operator has asked for trusts a store that passes its own checks.
+    RequestTrustsDisk, "request-trusts-disk";
+    /// Injected bug: a rebuilt owner votes for a coordinator that has not heard of the loss.
+    LossUnfenced, "loss-unfenced";
+    /// Injected bug: scrub restores a record from too few owners, and records no loss.
+    ScrubHidesLoss, "scrub-hides-loss";
     /// Injected bug: a starting process gives up on a mark keeper behind a long link.
     SlowKeeperSkipped, "slow-keeper-skipped";
     /// Injected bug: after a recovery, owners count in quorums before they have merged their copies.

@@ -111,6 +111,8 @@ pub struct Plan {
     pub backups: bool,
     /// Whether one ill node is the only thing that can delay a request.
     pub is_only_ill: bool,
+    /// Whether faults may destroy all copies of an acknowledged write. An operator accepts that once they have ended.
+    pub loses_copies: bool,
     /// The cluster has 2^`partition_bits` partitions. Most invariants work only with `PARTITION_BITS`.
     pub partition_bits: u8,
     /// Unix time at the start of the run, in milliseconds. Most invariants work only with `START_MS`.
@@ -158,7 +160,9 @@ impl Plan {
 
     /// The feature level of the release with which the machines start.
     pub(crate) fn first_level(&self) -> u32 {
-        if self.faults.has(Fault::Releases) { SERVING_LEVEL } else { LEVEL }
+        // The level before has both of these bugs.
+        let has_old_bug = matches!(self.mutation, Some(Mutation::LossUnfenced | Mutation::ScrubHidesLoss));
+        if self.faults.has(Fault::Releases) || has_old_bug { SERVING_LEVEL } else { LEVEL }
     }
 
     /// Whether the N of the keyspaces follows the size of the cluster.

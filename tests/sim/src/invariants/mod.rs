@@ -212,6 +212,19 @@ pub(crate) fn of_survivors() -> Vec<Box<dyn Invariant>> {
     invariants
 }
 
+/// Creates the invariants of a run whose faults may destroy all copies of a write.
+pub(crate) fn of_losses() -> Vec<Box<dyn Invariant>> {
+    vec![
+        Box::<node::bounds::Bounds>::default(),
+        Box::<durability::convergence::Convergence>::default(),
+        Box::<cluster::epochs::Epochs>::default(),
+        Box::<cluster::forks::SameRing>::default(),
+        Box::<node::liveness::Liveness>::default(),
+        Box::<durability::losses::Losses>::default(),
+        Box::<durability::moves::Moves>::default(),
+    ]
+}
+
 /// Returns the key and version of the write that `effect` sends to a peer or to the disk, if any. The returned boolean
 /// is true for a client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {

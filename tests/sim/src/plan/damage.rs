@@ -1,6 +1,6 @@
 //! The plans of runs in which stores are damaged, and their nodes rebuild them.
 
-use super::{PaxosPlan, Plan, part};
+use super::{MS, PaxosPlan, Plan, part};
 use crate::fault::{Fault, FaultSet};
 use crate::rng::Rng;
 
@@ -33,9 +33,21 @@ impl Plan {
 /// Owners miss writes, and the stores of other owners are damaged.
 pub(super) fn stale_rebuilds(seed: u64) -> Plan {
     let faults = FaultSet::default().with(Fault::Damage).with(Fault::Isolate);
-    Plan { faults, keys: 12, lasting_us: 60 * super::MS, ..Plan::calm(seed) }
+    Plan { faults, keys: 12, lasting_us: 60 * MS, ..Plan::calm(seed) }
 }
 
 pub(super) fn rebuilt_acceptors(seed: u64) -> Plan {
     Plan { paxos: Some(PaxosPlan { lost_percent: 30, ..PaxosPlan::REGISTERS }), ..stale_rebuilds(seed) }
+}
+
+/// Several stores are damaged at once, and node 1 hears of each loss long after the others.
+pub(super) fn lost_quorums(seed: u64) -> Plan {
+    let plan = Plan { paxos: Some(PaxosPlan::REGISTERS), loses_copies: true, ..stale_rebuilds(seed) };
+    Plan { behind_us: 200 * MS, every_us: 150 * MS, load_us: 1_500 * MS, operations: 900, ..plan }
+}
+
+/// A linearizable keyspace for a script that sends all requests, and damages stores.
+pub(super) fn idle_registers(seed: u64) -> Plan {
+    let faults = FaultSet::default().with(Fault::Damage);
+    Plan { faults, paxos: Some(PaxosPlan::REGISTERS), operations: 0, epoch_us: 5_000 * MS, ..Plan::calm(seed) }
 }

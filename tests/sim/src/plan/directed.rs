@@ -5,6 +5,7 @@
 //! numbers.
 
 mod inspectors;
+mod losses;
 
 use super::draw::usual_limits;
 use super::{MS, PaxosPlan, Plan, Rule, damage, recovery, regions};
@@ -26,6 +27,9 @@ pub enum Script {
     ReadAfterRepair,
     ReadAfterRestart,
     ReadAfterMove,
+    ReadFromOldStore,
+    ReadAfterLostQuorum,
+    ReadAfterLostRecord,
     MoveInCutRegion,
     CutRegionForADay,
     SwitchAfterMissedDeletes,
@@ -136,6 +140,10 @@ static DIRECTED: &[Scenario] = &[
     scenario("recovery", Plan::recovered, &[]),
     scenario("stale-survivors", recovery::stale_survivors, &[Bug::SurvivorsUnmerged, Bug::EpochsReused]),
     scenario("stale-rebuilds", damage::stale_rebuilds, &[Bug::RebuiltReadsEarly]),
+    scenario("lost-quorums", damage::lost_quorums, &[]),
+    scenario("old-store", losses::old_store, &[Bug::LostFloorIgnored, Bug::RequestTrustsDisk]),
+    scenario("unheard-loss", losses::unheard_loss, &[Bug::LossUnfenced]),
+    scenario("lost-record", losses::lost_record, &[Bug::ScrubHidesLoss]),
     scenario("rebuilt-acceptors", damage::rebuilt_acceptors, &[Bug::RebuiltVotesEarly]),
     scenario("purged-rebuilds", |seed| purging(seed, Workload::Tombstones, &[Fault::Damage]), &[Bug::SalvageUnsifted]),
     scenario("touches", Plan::touching, &[]),

@@ -45,6 +45,7 @@ impl Plan {
             paxos: None,
             backups: false,
             is_only_ill: false,
+            loses_copies: false,
             partition_bits: PARTITION_BITS,
             start_ms: START_MS,
             keys: 4,

@@ -60,6 +60,9 @@ impl World {
 
     /// Lets an operator accept each loss that the cluster has recorded.
     pub(super) fn accept_losses(&mut self) {
+        if self.sim.plan.loses_copies && self.sim.phase == Phase::Safety {
+            return;
+        }
         let state = Arc::clone(&self.sim.log.state);
         for (id, loss) in &state.losses.open {
             if self.sim.losses.insert(*id, loss.clone()).as_ref() != Some(loss) {

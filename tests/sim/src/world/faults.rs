@@ -328,6 +328,7 @@ impl World {
         self.sim.healed_us = self.sim.now_us;
         self.sim.log.stalled_until = self.sim.log.stalled_until.min(self.sim.now_us);
         self.note(|| "HEAL".into());
+        self.accept_losses();
         let disk_jobs_max = Limits::default().disk_jobs_max;
         self.sim.plan.limits.disk_jobs_max = disk_jobs_max;
         for id in (1..=self.sim.plan.machines()).map(NodeId) {

@@ -54,8 +54,13 @@ impl World {
     /// Creates a simulated cluster in which all nodes have joined and have just started.
     #[must_use]
     pub fn new(plan: Plan, keep: Retention) -> Self {
-        let invariants =
-            if plan.faults.has(Fault::MajorityLost) { invariants::of_survivors() } else { invariants::all() };
+        let invariants = if plan.faults.has(Fault::MajorityLost) {
+            invariants::of_survivors()
+        } else if plan.loses_copies {
+            invariants::of_losses()
+        } else {
+            invariants::all()
+        };
         Self::checked_by(invariants, plan, keep)
     }
 

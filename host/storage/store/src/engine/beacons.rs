@@ -17,6 +17,7 @@ use crate::files;
 use bytes::Bytes;
 use mks_logic::index::receipt::KEPT_MS;
 use mks_logic::port::{Change, Read, StoreError, Table};
+use mks_logic::salvage::floor;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -93,21 +94,12 @@ impl Beacons {
     /// # Errors
     /// [`StoreError::Corrupt`] if a table has lost synced data, or may have. Also the error of a failed read or write.
     pub(crate) fn check(&self, tables: &dyn Read) -> Result<(), StoreError> {
-        let synced = self.synced.load(Ordering::Acquire);
+        let floor = self.unnumbered_in.is_none().then(|| self.synced.load(Ordering::Acquire));
         for table in Table::ALL {
             let stored = tables.get(table, KEYS_END)?;
             let found = stored.and_then(|value| value.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
-            if found > 0 && self.unnumbered_in.is_some() {
-                let why = "the file `floor` is missing or damaged, so nothing shows that the store has all its writes";
-                return Err(StoreError::Corrupt(why.into()));
-            }
-            if found < synced {
-                let name = table.name();
-                return Err(StoreError::Corrupt(format!(
-                    "table {name} has lost synced writes: its last sync marker is {found}, but marker {synced} had \
-                     been synced to the disk"
-                )));
-            }
+            let shortfall = floor::check(found, floor).err();
+            shortfall.map_or(Ok(()), |why| Err(StoreError::Corrupt(format!("{why} (table {})", table.name()))))?;
             self.written.fetch_max(found, Ordering::AcqRel);
         }
         // The first number is durable before any beacon, so that no power cut leaves a store without it.

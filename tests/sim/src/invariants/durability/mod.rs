@@ -5,6 +5,7 @@ pub(super) mod chosen;
 pub(super) mod dots;
 pub(super) mod convergence;
 pub(super) mod handover;
+pub(super) mod losses;
 pub(super) mod moves;
 pub(super) mod offers;
 pub(super) mod rebuilds;

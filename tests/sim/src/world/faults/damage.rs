@@ -1,21 +1,46 @@
 //! Damages the store of a machine, and takes its next process through the steps that precede the logic of a rebuild.
 //!
-//! No key is damaged on two machines at once, so no acknowledged write may get lost.
+//! No key is damaged on two machines at once, so no acknowledged write may get lost, unless the plan loses copies.
 
 use crate::mocks::disk::{Disk, Unreadable};
 use crate::mocks::log;
+use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
 use crate::plan::PARTITION_BITS;
 use crate::world::World;
 use bytes::Bytes;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
-use mks_logic::salvage::{Condition, Salvage};
+use mks_logic::salvage::order::Order;
+use mks_logic::salvage::{Condition, Salvage, floor};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The chance that a process which waits for the epoch log is restarted, each time that it looks.
 const RESTART_PERCENT: u64 = 15;
+
+/// What a start makes of a store that is back at an `earlier` state. `None`: it notices nothing.
+fn condition_of_old_store(
+    machine: &Machine,
+    earlier: &Disk,
+    cause: u64,
+    mutation: Option<Mutation>,
+) -> Option<Condition> {
+    let (found, synced) = (earlier.fsyncs(), machine.disk.fsyncs());
+    let lost_floor = (mutation == Some(Mutation::LostFloorIgnored)).then_some(0);
+    match cause % 4 {
+        // The journal has lost its end, and perhaps its floor is lost too.
+        0 if (1..synced).contains(&found) => floor::check(found, Some(synced)).err().map(|_| Condition::Outdated),
+        1 if (1..synced).contains(&found) => floor::check(found, lost_floor).err().map(|_| Condition::Outdated),
+        // A snapshot passes its own checks, but an operator asks for a rebuild.
+        2 => {
+            let trusted = (mutation == Some(Mutation::RequestTrustsDisk)).then_some(Condition::Exact);
+            let is_outdated = Order::by_hand(Some(&machine.state), machine.id, None).is_outdated;
+            trusted.or(Some(if is_outdated { Condition::Outdated } else { Condition::Exact }))
+        }
+        _ => Some(Condition::Outdated),
+    }
+}
 
 impl World {
     /// Damages the store of `id`, as `number` selects, and replaces it by its salvage.
@@ -34,11 +59,12 @@ impl World {
             }
         }
         let others = || self.sim.machines.iter().filter(|other| other.id != id && other.is_rebuilding(state));
-        if others().any(|other| !is_partial || !other.damage.keys.is_disjoint(&keys)) {
+        if !self.sim.plan.loses_copies && others().any(|other| !is_partial || !other.damage.keys.is_disjoint(&keys)) {
             return;
         }
         self.sim.has_damaged_two |= others().next().is_some();
         self.crash(id, false, lasts);
+        let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);
         let now = machine.disk.copy();
         let (old, condition) = match (number % 4, machine.damage.earlier.take()) {
@@ -46,7 +72,10 @@ impl World {
                 machine.damage.earlier = earlier;
                 (now.copy(), Condition::Exact)
             }
-            (2, Some(earlier)) => (earlier, Condition::Outdated),
+            (2, Some(earlier)) => match condition_of_old_store(machine, &earlier, number >> 2, mutation) {
+                Some(condition) => (earlier, condition),
+                None => return machine.disk.roll_back_to(&earlier),
+            },
             _ => (Disk::default(), Condition::Outdated),
         };
         machine.damage.earlier.get_or_insert(now);

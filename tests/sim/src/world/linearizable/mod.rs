@@ -8,6 +8,7 @@ mod copies;
 mod clients;
 mod offers;
 pub(crate) mod scripts;
+pub(crate) mod losses;
 
 pub(crate) use bugs::PaxosBugState;
 pub(crate) use clients::RegisterClients;

@@ -17,7 +17,7 @@ use mks_logic::model::id::NodeId;
 use mks_logic::model::version::Version;
 
 /// Long enough for nodes to start, to connect, and to notice a broken connection.
-const PAUSE_US: u64 = 300 * MS;
+pub(super) const PAUSE_US: u64 = 300 * MS;
 /// The longest wait for a step of a script. The script then continues, and the run proves less.
 const STEP_US: u64 = 5_000 * MS;
 
@@ -98,12 +98,12 @@ impl World {
         self.sim.machine(node).disk.record(&self.sim.keys[key].engine_key(PARTITION_BITS)).into_versions().pop()
     }
 
-    fn await_step(&mut self, is_done: impl Fn(&Self) -> bool) {
+    pub(super) fn await_step(&mut self, is_done: impl Fn(&Self) -> bool) {
         self.advance_while(self.sim.now_us + STEP_US, |world| !is_done(world));
     }
 
     /// Cuts all links of `node` until the faults end, and restores all other links.
-    fn cut_off_only(&mut self, node: NodeId) {
+    pub(super) fn cut_off_only(&mut self, node: NodeId) {
         self.note(|| format!("FAULT only {node} is cut off"));
         for (from, to) in self.net.pairs() {
             let is_cut = from == node || to == node;
