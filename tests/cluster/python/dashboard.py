@@ -19,6 +19,7 @@ from dashboard_page import (
     SCREENSHOTS,
     URL,
     browser,
+    emulate_screen,
     mks,
     press,
     screenshot,
@@ -115,6 +116,7 @@ def a_killed_node_is_named_and_the_copied_command_starts_it():
     wait_for_text("2 of 3 nodes report that they serve, 1 problem")
     wait_for_verdict("Degraded: n3 is down", 0, 8, 0)
     wait_for_text("The graphs lack n3")
+    wait_until("the time of the failure", lambda: ", since 2" in texts("[aria-label=NODE_DOWN]")[0])
     screenshot("down")
     visit("ring", "n3 is down")
     wait_for_text("Degraded. 8 of 8 partitions are short of a copy.")
@@ -150,6 +152,14 @@ def backups_their_failures_and_restores_are_shown():
     mks("backup", "schedule", "broken", "--off")
     mks("restore", "--abort")
     wait_for_text("No restore is running")
+    mks("backup", "schedule", "nightly", "--off")
+    mks("backup", "delete", texts("main code")[0], "--from", str(Path(DIRECTORY, "backups")), "--plain")
+    wait_for_text("This cluster knows of no backup")
+    visit("history", "was deleted")
+    assert all(event in text() for event in ["scheduled every 1d", "made by the schedule", '"broken" failed']), text()
+    emulate_screen(400, "dark")
+    assert script("return document.querySelector('.moment').getBoundingClientRect().right") < 400
+    emulate_screen(1100, "light")
     browser.get(f"{URL}/ui/#health")
     wait_for_text(HEALTHY)
 
@@ -193,8 +203,11 @@ def the_login_of_the_cluster_applies():
     wait_for_text(HEALTHY)
     assert texts("#identity b") == ["shop", "ann"]
     visit("key?keyspace=carts&key=cart", "[FORBIDDEN]")
+    login = script("return sessionStorage.getItem('mks-token')")
     log_in_as("admin")
     wait_for_data("2 of 2")
+    headers = {"authorization": f"Bearer {login}", "x-requested-with": "test"}
+    assert script('return fetch("../v1/account", { headers: arguments[0] }).then((it) => it.status)', headers) == 401
 
 
 def log_in_as(user):
@@ -258,6 +271,9 @@ def fill():
 with browser:
     os.makedirs(SCREENSHOTS, exist_ok=True)
     fill()
+    dashboard_load.a_load_appears_within_five_seconds()
+    dashboard_load.the_latencies_and_the_disk_use_agree_with_the_metrics()
+    dashboard_load.a_scan_counts_its_keys()
     all_pages_fit_and_load_nothing_from_other_hosts()
     a_key_is_found_by_keyboard_and_its_markup_stays_text()
     a_long_value_is_seen_whole()
@@ -267,8 +283,7 @@ with browser:
     dashboard_data.a_binary_value_is_downloaded()
     dashboard_data.only_concurrent_writes_are_conflicts_and_lead_to_their_siblings()
     dashboard_data.owners_that_differ_are_named()
-    dashboard_load.a_load_appears_within_five_seconds()
-    dashboard_load.the_latencies_and_the_disk_use_agree_with_the_metrics()
+    dashboard_data.lost_data_shows_on_each_page()
     dashboard_load.the_graphs_are_read_by_keyboard_pointer_and_table()
     dashboard_load.a_refresh_keeps_what_the_user_did_and_a_hidden_tab_has_none()
     dashboard_load.the_markup_of_a_busy_key_stays_text()

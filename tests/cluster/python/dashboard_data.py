@@ -123,6 +123,19 @@ def owners_that_differ_are_named() -> None:
     screenshot("differing")
 
 
+def lost_data_shows_on_each_page() -> None:
+    script("""const real = (window.realFetch = fetch);
+        window.fetch = async (url, init) => {
+          const answer = await real(url, init);
+          return url.includes("admin/identity") ? Response.json({ ...(await answer.json()), lost: ["hits"] }) : answer;
+        }""")
+    visit("ring", "Data is lost. It was in hits.")
+    visit("keyspaces", "hits data lost")
+    visit("data?keyspace=hits", "this keyspace has lost data")
+    assert "That is the end" not in text()
+    script("window.fetch = realFetch")
+
+
 def every_page_shows_the_outage_and_the_data_of_the_last_owner() -> None:
     for page in ["nodes", "ring", "keyspaces", "plugins", "backups", "history", "data"]:
         browser.get(f"{URL}/ui/#{page}")

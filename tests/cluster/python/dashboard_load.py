@@ -14,6 +14,7 @@ from dashboard_page import (
     MARKUP,
     URL,
     browser,
+    mks,
     press,
     screenshot,
     script,
@@ -27,7 +28,7 @@ from dashboard_page import (
 )
 from selenium.webdriver import ActionChains, Keys
 
-READS = {"get", "view", "range", "scan", "watch", "pack"}
+READS = {"get", "view"}
 NORMAL = {"ok", "not_found", "condition_failed"}
 OPERATIONS = ".plot[aria-label='Operations per second']"
 
@@ -71,13 +72,13 @@ def samples(name):
             yield dict(re.findall(r'(\w+)="(.*?)"', labels)), float(value)
 
 
-def totals_by_metrics():
-    """The sentence below the graphs."""
-    counts = Counter()
+def totals_by_metrics(**more):
+    """The sentence below the graphs, as long as each operation has one key."""
+    counts = Counter(more)
     for labels, value in samples("mks_operations_total"):
         counts["reads" if labels["kind"] in READS else "writes"] += int(value)
         counts["errors"] += int(value) * (labels["outcome"] not in NORMAL)
-    assert counts["reads"] and counts["writes"], counts
+    assert counts["writes"], counts
     return "In this time: {reads:,} reads, {writes:,} writes, {errors:,} errors.".format_map(counts)
 
 
@@ -95,7 +96,7 @@ def percentile_ms_by_metrics(share):
 
 def seconds_until_a_load_is_shown():
     for url in node_urls() * 4:
-        send(url, "greeting", "PUT", b"hello")
+        send(url, "greeting", "PUT", b"eggs")
         send(url, "greeting")
         send(url, "absent")
     ended, expected = time.monotonic(), totals_by_metrics()
@@ -116,6 +117,12 @@ def a_load_appears_within_five_seconds():
     for pen in ["first", "second"]:
         line = script(f'return document.querySelector("{OPERATIONS} .{pen} .line").getAttribute("d")')
         assert min(int(height) for height in re.findall(r" (\d+)", line)) < 1000, f"a line is flat: {line}"
+
+
+def a_scan_counts_its_keys():
+    expected = totals_by_metrics(reads=5)
+    mks("list")
+    wait_for_texts("#totals", [expected])
 
 
 def the_latencies_and_the_disk_use_agree_with_the_metrics():
@@ -147,6 +154,7 @@ def reading():
 
 
 def the_graphs_are_read_by_keyboard_pointer_and_table():
+    visit("health", "The last hour")
     tab_to("Operations per second")
     press(Keys.HOME)
     oldest = reading()[:8]

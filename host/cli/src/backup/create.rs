@@ -251,7 +251,7 @@ fn omissions(manifest: &Manifest, is_encrypted: bool) -> impl Iterator<Item = St
 async fn report(client: &Client, manifest: &Manifest, patience: Duration) -> Result<(), Error> {
     let ask = |mut backup: Backup| {
         let completed = CompletedBackup { name: manifest.name.clone(), began_ms: manifest.began_ms };
-        async move { backup.report(with_author(ReportRequest { backup: Some(completed) })).await }
+        async move { backup.report(with_author(ReportRequest { backup: Some(completed), deletion: None })).await }
     };
     retry_transient(patience, async |_| client.backup(Retry::Read, ask).await).await.map(drop)
 }

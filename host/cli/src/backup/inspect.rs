@@ -1,4 +1,4 @@
-//! `mks backup list`, `show`, `verify` and `delete`, which need only the repository.
+//! `mks backup list`, `show` and `verify`, which need only the repository.
 
 use super::holds::hold_text;
 use crate::ui::failure::Failure;
@@ -9,7 +9,6 @@ use mks_backup::{
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 pub(super) async fn list(repository: &Repository, output: &Output) -> Result<(), Failure> {
     let listing = repository.list().await?;
@@ -189,20 +188,4 @@ fn verified_text(verified: &Verified, deep: bool) -> String {
             header.chain(verified.damage.iter().map(ToString::to_string)).collect::<Vec<_>>().join("\n")
         }
     }
-}
-
-pub(super) async fn delete(repository: &Repository, name: &str, output: &Output) -> Result<(), Failure> {
-    let bar = progress("deleting", None);
-    bar.enable_steady_tick(Duration::from_millis(200));
-    let deleted = repository.delete(name).await;
-    bar.finish_and_clear();
-    let deleted = deleted?;
-    deleted.remarks.iter().for_each(|remark| output.remark(remark));
-    output.result(&json!({ "name": name, "objects": deleted.objects, "bytes": deleted.bytes }), |_| {
-        format!(
-            "backup {name} is deleted; that freed {} in {}",
-            bytes(deleted.bytes),
-            counted(deleted.objects, "object")
-        )
-    })
 }

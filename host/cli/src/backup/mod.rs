@@ -6,6 +6,7 @@ mod state;
 mod schedule;
 mod holds;
 mod inspect;
+mod delete;
 mod create;
 mod items;
 mod history;
@@ -72,11 +73,7 @@ pub(super) async fn backup(client: &Client, command: &BackupCommand, output: &Ou
         BackupCommand::History(args) => history::history(args, output).await,
         BackupCommand::Verify { name, deep, from } => inspect::verify(&from.open().await?, name, *deep, output).await,
         BackupCommand::Delete { name, force, from } => {
-            let repository = from.open().await?;
-            if !force {
-                holds::check_delete(&repository, name, client).await?;
-            }
-            inspect::delete(&repository, name, output).await
+            delete::delete(&from.open().await?, name, *force, client, output).await
         }
         BackupCommand::Schedule(args) => schedule::schedule(client, args, output).await,
     }

@@ -49,7 +49,7 @@ pub(super) fn completed_text(backup: &CompletedBackup) -> String {
 }
 
 pub(super) fn schedule_json(schedule: &BackupSchedule) -> Value {
-    let BackupSchedule { target, timing, last, failure, next_ms, options, damage } = schedule;
+    let BackupSchedule { target, timing, last, failure, next_ms, options, damage, overdue } = schedule;
     let timing = timing.unwrap_or_default();
     let options = options.clone().unwrap_or_default();
     let set = |count: u32| Some(count).filter(|count| *count != 0);
@@ -60,7 +60,7 @@ pub(super) fn schedule_json(schedule: &BackupSchedule) -> Value {
         "keep_hourly": set(options.keep_hourly), "keep_daily": set(options.keep_daily),
         "keep_weekly": set(options.keep_weekly), "keep_monthly": set(options.keep_monthly),
         "keyspaces": options.keyspaces, "except": options.except, "check_percent": options.check_percent,
-        "damage": Some(damage).filter(|damage| !damage.is_empty()),
+        "damage": Some(damage).filter(|damage| !damage.is_empty()), "overdue": overdue,
     })
 }
 

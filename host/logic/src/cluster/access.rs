@@ -5,11 +5,13 @@
 
 mod grant;
 mod history;
+mod logins;
 mod change;
 
 pub use change::{AccessChange, UserChange};
 pub use grant::{Grant, Right, matches_pattern};
 pub use history::AccessHistory;
+pub use logins::{EndedLogins, LOGIN_MS};
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;

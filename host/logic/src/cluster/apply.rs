@@ -16,6 +16,7 @@ impl State {
         let before = self.epoch;
         let change = self.change.as_ref().map(|change| (change.id, change.moving));
         let of_plugin = self.plugin_history_text(signed.entry);
+        let of_backup = self.text_of_backup(signed.entry);
         let applied = self.dispatch(signed.entry, signed.at_ms)?;
         self.advance_regions();
         self.trim_rebuilds();
@@ -23,7 +24,7 @@ impl State {
         self.follow_members();
         self.close_drained_epochs();
         self.release_names();
-        self.record_history(&signed, before, change);
+        self.record_history(&signed, before, change, of_backup);
         let of_plugin = if before < self.epoch { of_plugin } else { None };
         self.record_plugin_history(&signed, of_plugin);
         Ok(applied)

@@ -2,10 +2,12 @@
 
 pub(super) mod details;
 pub(super) mod makers;
+mod history;
 
 use super::names::check_name;
 use super::{
-    Applied, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State,
+    Applied, BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, Keyspace, REASON_BYTES_MAX,
+    Refusal, State,
 };
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
@@ -141,6 +143,9 @@ pub enum BackupChange {
     Begin { maker: u64 },
     /// The repository of a schedule has these `backups` of a clone, or none.
     FoundClone { schedule: String, backups: Option<String> },
+    /// An operator has deleted a backup. `remaining` is the newest one of its repository that can stand in for it.
+    /// This needs [`BACKUP_EVENTS_LEVEL`].
+    Deleted { backup: Completed, remaining: Option<Completed> },
 }
 
 impl Timing {
@@ -169,27 +174,6 @@ impl Schedule {
 }
 
 impl BackupChange {
-    /// The text for the history of configuration changes. `None` for reports of progress.
-    pub(super) fn history_text(&self) -> Option<String> {
-        match self {
-            Self::SetSchedule { target, .. } | Self::SetScheduleWith { target, .. } => {
-                Some(format!("backups to {target:?} were scheduled"))
-            }
-            Self::RemoveSchedule { target } => Some(format!("the schedule of backups to {target:?} was removed")),
-            Self::BeginRestore(BeginRestore { keyspace, backup, .. }) => {
-                Some(format!("the restore of keyspace {:?} from backup {backup:?} began", keyspace.name))
-            }
-            Self::EndRestore { is_aborted, .. } | Self::EndRestoreWith { is_aborted, .. } => {
-                Some(if *is_aborted { "a restore was aborted" } else { "a restore was completed" }.to_string())
-            }
-            Self::OpenEarly { .. } => {
-                Some("an incomplete restore opened the keyspaces that it had fully restored".to_string())
-            }
-            Self::Completed { .. } | Self::Failed { .. } | Self::Restored { .. } => None,
-            Self::Saved { .. } | Self::Checked { .. } | Self::Begin { .. } | Self::FoundClone { .. } => None,
-        }
-    }
-
     /// The feature level from which all members can decode the change.
     const fn level(&self) -> u32 {
         match self {
@@ -200,6 +184,7 @@ impl BackupChange {
             Self::SetScheduleWith { .. } | Self::Saved { .. } | Self::Checked { .. } => BACKUP_DETAILS_LEVEL,
             Self::OpenEarly { .. } | Self::EndRestoreWith { .. } => BACKUP_DETAILS_LEVEL,
             Self::Begin { .. } | Self::FoundClone { .. } => BACKUP_MAKERS_LEVEL,
+            Self::Deleted { .. } => BACKUP_EVENTS_LEVEL,
         }
     }
 }
@@ -266,6 +251,7 @@ impl State {
                 self.backup_makers.clones.remove(schedule);
                 self.backup_makers.clones.extend(backups.as_deref().map(|names| (schedule.clone(), shortened(names))));
             }
+            BackupChange::Deleted { backup, remaining } => self.forget_backup(backup, remaining.as_ref())?,
             BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
             BackupChange::Restored { keyspace, id, done } => {
                 self.restore_of(*keyspace, *id)?;
@@ -304,6 +290,20 @@ impl State {
             self.backups.last = Some(backup.clone());
         }
         self.details_of(target).map(|details| details.repository = Some(repository))
+    }
+
+    /// Takes a deleted backup for the last one no longer. A schedule that has lost its last backup is due at once.
+    fn forget_backup(&mut self, backup: &Completed, remaining: Option<&Completed>) -> Result<(), Refusal> {
+        [backup].into_iter().chain(remaining).try_for_each(|backup| check_name("backup", &backup.name))?;
+        // The node that took the report of a backup may have corrected its time downwards.
+        let is_deleted = |last: &mut Completed| last.name == backup.name && last.began_ms <= backup.began_ms;
+        for schedule in self.backups.schedules.values_mut() {
+            schedule.last.take_if(is_deleted);
+        }
+        if self.backups.last.take_if(is_deleted).is_some() {
+            self.backups.last = remaining.cloned();
+        }
+        Ok(())
     }
 
     fn open_restored(&mut self, keyspaces: &BTreeMap<KeyspaceId, u128>, is_complete: bool) -> Result<(), Refusal> {

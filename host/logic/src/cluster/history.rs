@@ -2,6 +2,7 @@
 
 pub(super) mod unsigned;
 
+use super::access::AccessChange;
 use super::membership::change::ChangeRequest;
 use super::{Copies, Entry, NAME_BYTES_MAX, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId};
@@ -89,8 +90,8 @@ impl Entry {
             | Self::AlterWithRule { keyspace, .. }
             | Self::AlterValidated { keyspace, .. } => format!("keyspace {:?} was altered", keyspace.name),
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
+            Self::Access { change, .. } if matches!(**change, AccessChange::EndLogin { .. }) => return None,
             Self::Access { change, .. } => change.to_string(),
-            Self::Backup { change } => return change.history_text(),
             Self::Rebuild { change } => return change.history_text(before < after),
             Self::AcceptLoss { keyspace, .. } => format!("the loss of data in keyspace {keyspace:?} was accepted"),
             Self::Recover { recovery } => {
@@ -111,9 +112,9 @@ impl Entry {
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::DrainedAt { .. } | Self::Confirm { .. } | Self::Rid { .. } => return None,
             Self::DropsApplied { .. } | Self::FilterUsed { .. } | Self::NewIdentity { .. } => return None,
-            // Log entries about plugins get their history text from `State::plugin_history_text`, which can look up the
-            // plugin's name.
-            Self::InstallPlugin { .. }
+            // The texts about backups and plugins depend on the state, so `State` has them.
+            Self::Backup { .. }
+            | Self::InstallPlugin { .. }
             | Self::HoldPlugin { .. }
             | Self::RemovePlugin { .. }
             | Self::QuarantinePlugin { .. }
@@ -167,13 +168,29 @@ impl State {
     /// configuration changes.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
-        entry.history_text(self.epoch, self.epoch).or_else(|| self.plugin_history_text(entry))
+        let of_state = || self.text_of_backup(entry).or_else(|| self.plugin_history_text(entry));
+        entry.history_text(self.epoch, self.epoch).or_else(of_state)
+    }
+
+    /// The text for `entry`, if it concerns backups and is not applied yet.
+    pub(super) fn text_of_backup(&self, entry: &Entry) -> Option<String> {
+        match entry {
+            Entry::Backup { change } => self.backup_history_text(change),
+            Entry::Signed { entry, .. } => self.text_of_backup(entry),
+            _ => None,
+        }
     }
 
     /// Records what an applied log entry did, in the history that `mks epoch` shows.
-    pub(super) fn record_history(&mut self, signed: &Signed<'_>, before: Epoch, change_before: Option<(u64, u32)>) {
+    pub(super) fn record_history(
+        &mut self,
+        signed: &Signed<'_>,
+        before: Epoch,
+        change_before: Option<(u64, u32)>,
+        of_backup: Option<String>,
+    ) {
         let mut record = |what: String| push_event(&mut self.history, self.epoch, signed, what);
-        if let Some(what) = signed.entry.history_text(before, self.epoch) {
+        if let Some(what) = signed.entry.history_text(before, self.epoch).or(of_backup) {
             record(what);
         }
         let now = self.change.as_ref().map(|change| (change.id, change.moving));

@@ -41,6 +41,12 @@ pub const WATCH_RESET_LEVEL: u32 = 9;
 /// From this feature level on, scrub may record a loss, and a loss from damaged stores begins a new epoch.
 pub const LOST_RECORDS_LEVEL: u32 = 9;
 
+/// From this feature level on, the cluster learns of deleted backups, and its history shows backups.
+pub const BACKUP_EVENTS_LEVEL: u32 = 9;
+
+/// From this feature level on, a user can end a login.
+pub const LOGOUT_LEVEL: u32 = 9;
+
 /// From this feature level on, a client may put the state of a data type on the condition that its key is absent.
 pub const FILL_LEVEL: u32 = 9;
 

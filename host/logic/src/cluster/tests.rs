@@ -33,7 +33,8 @@ fn found() -> Entry {
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
     let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
     let of_level_8 = (erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers);
-    let later = postcard::to_allocvec(&(of_level_8, &state.copies_rules, &state.access_history)).unwrap();
+    let of_level_9 = (&state.copies_rules, &state.access_history, &state.ended_logins);
+    let later = postcard::to_allocvec(&(of_level_8, of_level_9)).unwrap();
     postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 

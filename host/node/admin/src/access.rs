@@ -2,14 +2,14 @@
 
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
-use mks_logic::cluster::{Entry, SERVING_LEVEL, State};
+use mks_logic::cluster::{Entry, LOGOUT_LEVEL, SERVING_LEVEL, State};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::{
     AccessMode, AccountRequest, AccountResponse, ChangeAccessRequest, ChangeAccessResponse, ChangePasswordRequest,
-    CreateTokenRequest, ListAccessRequest, ListAccessResponse, LoginRequest, LoginResponse, RevokeTokenRequest,
-    RoleGrants, TokenInfo, TokenSettings, UserInfo, UserSettings, WhoamiRequest, WhoamiResponse,
+    CreateTokenRequest, ListAccessRequest, ListAccessResponse, LoginRequest, LoginResponse, LogoutRequest,
+    RevokeTokenRequest, RoleGrants, TokenInfo, TokenSettings, UserInfo, UserSettings, WhoamiRequest, WhoamiResponse,
 };
 use mks_runtime::security::Caller;
 use mks_runtime::security::bearer::{NewToken, token_id};
@@ -132,6 +132,17 @@ impl Access for AccessService {
         let caller = Caller::of(&request)?;
         let LoginRequest { user, password } = request.into_inner();
         Ok(Response::new(caller.log_in(user, &password).await?))
+    }
+
+    async fn logout(&self, request: Request<LogoutRequest>) -> Result<Response<ChangeAccessResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let state = caller.state();
+        let expires_ms = caller.permit(&state).authenticated()?.0.login_expires_ms().ok_or_else(|| {
+            Fault::invalid("the request has no login token. Nothing was changed; `mks token revoke` ends an API token")
+        })?;
+        self.handle.check_level(&state, LOGOUT_LEVEL, "of 0.5.0 or later")?;
+        let (user, author) = self.start_own_change(&caller)?;
+        self.propose(&caller, author, AccessChange::EndLogin { user, expires_ms }, None).await
     }
 
     async fn whoami(&self, request: Request<WhoamiRequest>) -> Result<Response<WhoamiResponse>, Status> {

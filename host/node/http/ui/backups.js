@@ -18,8 +18,9 @@ function latest(last) {
 }
 
 /** @param {BackupSchedule} schedule */
-function state({ last, failure, damage }) {
+function state({ last, failure, damage, overdue }) {
   if (failure) return toned("critical", "fails");
+  if (overdue) return toned("critical", "overdue");
   if (damage) return toned("warning", "damaged");
   return last ? toned("ok", "ok") : toned("note", "no backup yet");
 }

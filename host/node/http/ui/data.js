@@ -31,8 +31,8 @@ function row(keyspace, found, nowMs, opensSortKey) {
   ];
 }
 
-/** @type {(keyspace: string, query: URLSearchParams) => Promise<import("./dom.js").Child[]>} */
-async function results(keyspace, query) {
+/** @type {(keyspace: string, query: URLSearchParams, isLost: boolean) => Promise<import("./dom.js").Child[]>} */
+async function results(keyspace, query, isLost) {
   const options = [...query].filter(([name]) => ["prefix", "siblings", "next"].includes(name));
   const search = { keyspace, ...Object.fromEntries(options) };
   const answer = await admin("keys", `?${new URLSearchParams(search)}`);
@@ -41,15 +41,17 @@ async function results(keyspace, query) {
   keys.sort((one, other) => (one.key ?? "").localeCompare(other.key ?? "", "en", { numeric: true }));
   const rows = keys.map((found) => row(keyspace, found, now_ms, siblings));
   const number = `${count(keys.length)}${query.has("next") ? " more" : ""} ${keys.length === 1 ? "key" : "keys"}`;
+  const end = isLost ? "That is all that is left." : "That is the end.";
   const gap = `Keys may be missing: no owner delivered ${partitions_missing} of ${partitions} partitions.`;
   return [
     h(
       "p",
       { id: "found" },
       `Found ${number}${siblings ? " with siblings" : ""}. `,
-      next ? `${partitions_done} of ${partitions} partitions are searched. ` : "That is the end.",
+      next ? `${partitions_done} of ${partitions} partitions are searched. ` : end,
       next && h("a", { href: address("data", { ...search, next }) }, "Search more"),
     ),
+    isLost && h("p", {}, toned("critical", "Keys may be missing or old: this keyspace has lost data.")),
     partitions_missing > 0 && h("p", {}, toned("warning", gap)),
     rows.length > 0 && table("Keys", ["key", "value", "#size", "expires"], rows),
     quiet(
@@ -63,7 +65,7 @@ async function results(keyspace, query) {
  * @param {URLSearchParams} query
  * @param {AdminApi["identity"]} identity
  */
-export async function data(query, { readable }) {
+export async function data(query, { readable, lost }) {
   const all = (await admin("keyspaces")).keyspaces.map(({ keyspace }) => keyspace);
   const chosen = query.get("keyspace");
   const header = ["keyspace", "kind", "N / R / W", "durability", "values expire", "resolver or data type"];
@@ -89,7 +91,7 @@ export async function data(query, { readable }) {
   ];
   const isUnknown = !all.some(({ name }) => name === chosen);
   const unknown = h("p", {}, toned("warning", `There is no keyspace "${chosen}", or your user may not see it.`));
-  const found = chosen === null ? [] : isUnknown ? [unknown] : await results(chosen, query);
+  const found = chosen === null ? [] : isUnknown ? [unknown] : await results(chosen, query, lost.includes(chosen));
   return [
     h("h1", {}, "Data"),
     readable.length > 0 ? h("div", { class: "forms" }, ...forms) : quiet("Your user may read no keyspace."),

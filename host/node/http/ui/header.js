@@ -13,12 +13,13 @@ const notice = /** @type {HTMLElement} */ (document.querySelector("#outage"));
 export const clusterName = ({ cluster, cluster_name }) => cluster_name || cluster.slice(0, ID_DIGITS) || "not formed";
 
 /** @type {(identity: AdminApi["identity"]) => {tone: string, headline: string, detail: string} | null} */
-function trouble({ partitions, ready }) {
+function trouble({ partitions, ready, lost }) {
   const { whole: complete = 0, degraded = 0, unavailable = 0 } = partitions ?? {};
   const ofAll = `of ${complete + degraded + unavailable} partitions`;
   if (unavailable) {
     return { tone: "critical", headline: "Outage: requests fail.", detail: `${unavailable} ${ofAll} have no quorum.` };
   }
+  if (lost.length > 0) return { tone: "critical", headline: "Data is lost.", detail: `It was in ${lost.join(", ")}.` };
   if (!ready) return { tone: "critical", headline: "This node is not ready.", detail: "Requests to it may fail." };
   if (degraded) return { tone: "warning", headline: "Degraded.", detail: `${degraded} ${ofAll} are short of a copy.` };
   return null;

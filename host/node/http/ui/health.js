@@ -3,15 +3,16 @@
 import { admin } from "./api.js";
 import { asTable, graph } from "./chart.js";
 import { h, icon, quiet, toned } from "./dom.js";
-import { clock, count, latency, names, rate, size } from "./format.js";
+import { clock, count, latency, moment, names, rate, size } from "./format.js";
 import { perSecond, rangeHeading, rangeOf, timeline } from "./timeline.js";
 import { toneOf, verdict } from "./verdict.js";
 
 /** @typedef {Awaited<ReturnType<typeof timeline>>} Timeline */
 
-/** @param {Finding} finding */
-function card(finding) {
+/** @type {(finding: Finding, nodes: NodeLoad[]) => HTMLElement} */
+function card(finding, nodes) {
   const { code, text, command, machine, steps } = finding.warning;
+  const since = code === "NODE_DOWN" && nodes.find(({ node }) => node === machine)?.down_since_ms;
   const copy = h("button", { type: "button", "aria-label": `Copy the command for ${code}` }, "Copy");
   const list = h("ol", {}, ...steps.map((step) => h("li", {}, step)));
   return h(
@@ -20,6 +21,7 @@ function card(finding) {
     quiet(
       toned(toneOf(finding), `${toneOf(finding).toUpperCase()} ${code}`),
       ` reported by ${names(finding.reporters)}`,
+      since && `, since ${moment(since).slice(0, -4)} UTC`,
     ),
     h("p", {}, text.replace(`${code}: `, "")),
     h(
@@ -41,8 +43,8 @@ function charts({ answer, from, to, times, points }) {
     return { name, pen, values: points.map(of), now: of(answer.recent) };
   };
   const operations = [
-    series("reads", "first filled", (point) => perSecond(point, "reads")),
-    series("writes", "second", (point) => perSecond(point, "writes")),
+    series("reads", "first filled", (point) => perSecond(point, "keys_read")),
+    series("writes", "second", (point) => perSecond(point, "keys_written")),
   ];
   const latencies = [
     series("p50", "first filled", (point) => point.p50_ms),
@@ -61,9 +63,9 @@ function charts({ answer, from, to, times, points }) {
 
 /** @param {Timeline} timeline */
 function totals({ points }) {
-  const total = (/** @type {"reads" | "writes" | "errors"} */ name) =>
+  const total = (/** @type {"keys_read" | "keys_written" | "errors"} */ name) =>
     count(points.reduce((sum, point) => sum + Number(point?.[name] ?? 0), 0));
-  const text = `In this time: ${total("reads")} reads, ${total("writes")} writes, ${total("errors")} errors.`;
+  const text = `In this time: ${total("keys_read")} reads, ${total("keys_written")} writes, ${total("errors")} errors.`;
   return h("span", { id: "totals" }, text);
 }
 
@@ -78,9 +80,10 @@ export async function health(query) {
   const range = rangeOf(query);
   const [diagnosis, line] = await Promise.all([admin("diagnosis"), timeline(range)]);
   const all = charts(line);
+  const cards = diagnosis.findings.map((finding) => card(finding, line.answer.nodes));
   return [
     verdict(diagnosis, line.answer),
-    h("div", { class: "tiles", "data-key": "findings" }, ...diagnosis.findings.map(card)),
+    h("div", { class: "tiles", "data-key": "findings" }, ...cards),
     rangeHeading(range),
     h("div", { class: "notes", "data-key": "lacking" }, ...line.answer.nodes.map(lacking)),
     h("div", { class: "tiles", "data-key": "graphs" }, ...all.map(graph)),

@@ -10,7 +10,7 @@ export async function history() {
     .toReversed()
     .map(({ epoch, at_ms, who, what, times }) => [
       h("span", { class: "wrap" }, what, times > 1 && ` (${times} times)`),
-      at_ms === "0" ? "-" : moment(at_ms).slice(0, -4),
+      at_ms === "0" ? "-" : h("span", { class: "moment" }, moment(at_ms).slice(0, -4)),
       who || "-",
       epoch,
     ]);

@@ -2,7 +2,7 @@
 
 import { admin } from "./api.js";
 import { latestConflicts } from "./conflicts.js";
-import { address, h, icon, meter, quiet, table } from "./dom.js";
+import { address, h, icon, meter, quiet, table, toned } from "./dom.js";
 import { count, fromBase64, latency, names, rate, shown, size } from "./format.js";
 import { pluginsOfKeyspaces } from "./plugins.js";
 
@@ -88,7 +88,7 @@ async function regionsInOrder() {
  * @param {URLSearchParams} _query
  * @param {AdminApi["identity"]} identity
  */
-export async function keyspaces(_query, { observes }) {
+export async function keyspaces(_query, { observes, lost }) {
   const why = h("a", { href: "#nodes" }, "See why.");
   const [traffic, used, settings, latest] = await Promise.all([
     admin("traffic"),
@@ -103,7 +103,8 @@ export async function keyspaces(_query, { observes }) {
     const definition = definitions.find(({ name }) => name === keyspace.name);
     const usage = used.find(({ id }) => id === keyspace.id);
     const [name, ...rest] = row(keyspace, usage, definition);
-    return [name, ...(regions ? [regions.slice(0, definition?.regions ?? 0).join(", ") || "-"] : []), ...rest];
+    const marked = lost.includes(keyspace.name) ? h("span", {}, name, " ", toned("critical", "data lost")) : name;
+    return [marked, ...(regions ? [regions.slice(0, definition?.regions ?? 0).join(", ") || "-"] : []), ...rest];
   });
   const header = ["keyspace", ...(regions ? ["regions"] : []), "#keys", "#size", "#reads", "#writes", "#conflicts"];
   const busy = traffic.keyspaces.map(busiest).filter(Boolean);

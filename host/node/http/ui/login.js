@@ -23,3 +23,8 @@ export async function logIn(fields) {
   const body = JSON.stringify({ user: fields.user?.trim(), password: fields.password });
   token.set((await (await request("login", { method: "POST", body })).json()).token);
 }
+
+/** Ends a login. An API token stays valid, because programs may use it too. */
+export async function logOut() {
+  if (token.get()?.startsWith("mks1.")) await request("logout", { method: "POST" });
+}

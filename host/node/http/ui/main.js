@@ -10,7 +10,7 @@ import { health } from "./health.js";
 import { history } from "./history.js";
 import { key } from "./key.js";
 import { keyspaces } from "./keyspaces.js";
-import { logIn, login } from "./login.js";
+import { logIn, login, logOut } from "./login.js";
 import { nodes } from "./nodes.js";
 import { plugins } from "./plugins.js";
 import { ring } from "./ring.js";
@@ -212,10 +212,7 @@ document.addEventListener("click", ({ target }) => {
   if (!(target instanceof HTMLButtonElement)) return;
   const code = target.closest(".command")?.querySelector("code");
   if (code) copy(code);
-  if (target.id === "logout") {
-    token.clear();
-    show(false);
-  }
+  if (target.id === "logout") leave();
 });
 
 main.addEventListener("submit", (event) => {
@@ -227,6 +224,14 @@ main.addEventListener("submit", (event) => {
   else if (location.hash === address(page, fields)) show(false);
   else location.hash = address(page, fields);
 });
+
+/** The tab forgets its token even if the cluster can't end the login. */
+async function leave() {
+  const failure = await logOut().catch((error) => error);
+  token.clear();
+  await show(false);
+  if (failure) report(h("p", {}, `The login stays valid for up to an hour, outside this tab: ${failure.message}`));
+}
 
 /** Removes the login's fields first, so that the next page does not reuse one with a password in it. */
 function enter() {

@@ -53,7 +53,7 @@ function cells(load, report) {
     usage(disk_bytes, Number(free) + Number(disk_bytes), `${size(free ?? 0)} free`),
   ];
   return [
-    recent ? rate(perSecond(recent, "reads", "writes")) : "-",
+    recent ? rate(perSecond(recent, "keys_read", "keys_written")) : "-",
     recent?.p99_ms === undefined ? "-" : latency(recent.p99_ms),
     recent ? rate(perSecond(recent, "errors")) : "-",
     missing ? "-" : h("span", {}, cpu, h("small", {}, `of ${rounded(cores)} ${cores === 1 ? "core" : "cores"}`)),

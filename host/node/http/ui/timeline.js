@@ -57,6 +57,6 @@ export async function timeline(range) {
   return { answer, from, to, times, points: times.map((time) => points.get(time)) };
 }
 
-/** @type {(point: Point, ...counts: ("reads" | "writes" | "errors")[]) => number} */
+/** @type {(point: Point, ...counts: ("keys_read" | "keys_written" | "errors")[]) => number} */
 export const perSecond = (point, ...counts) =>
   counts.reduce((sum, name) => sum + Number(point[name]), 0) / Math.max(1, point.seconds);

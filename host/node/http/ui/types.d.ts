@@ -137,6 +137,7 @@ interface BackupSchedule {
   last?: CompletedBackup;
   failure: string;
   damage?: string;
+  overdue: boolean;
   next_ms: string;
 }
 
@@ -151,8 +152,8 @@ interface RestoreStatus {
 interface Point {
   at_ms: string;
   seconds: number;
-  reads: string;
-  writes: string;
+  keys_read: string;
+  keys_written: string;
   errors: string;
   p50_ms?: number;
   p99_ms?: number;
@@ -215,6 +216,7 @@ interface AdminApi {
     enforced: boolean;
     observes: boolean;
     readable: string[];
+    lost: string[];
     partitions?: Partitions;
     ready: boolean;
   };

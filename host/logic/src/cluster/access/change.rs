@@ -54,6 +54,11 @@ pub enum AccessChange {
     Restore(Access),
     /// Like [`Self::Restore`], for a backup that has a history. Requires [`ACCESS_HISTORY_LEVEL`].
     RestoreWith(Access, AccessHistory),
+    /// Ends the login of `user` that expires at this time. Requires [`crate::cluster::LOGOUT_LEVEL`].
+    EndLogin {
+        user: String,
+        expires_ms: u64,
+    },
 }
 
 /// Changes to the settings of a user. A setting that is `None` stays as it is.
@@ -109,6 +114,9 @@ impl State {
             }
             self.access_history.record(&mut next, change, self.access.is_own_change(author, change).then_some(author));
         }
+        if let AccessChange::EndLogin { user, expires_ms } = change {
+            self.ended_logins.add(&mut next, user, *expires_ms);
+        }
         self.access = next;
         Ok(Applied::Done)
     }
@@ -127,6 +135,7 @@ impl Access {
             (Login { user, .. } | Certificate { user, .. }, AccessChange::RemoveToken(id)) => {
                 self.tokens.get(id).is_some_and(|token| token.user == *user)
             }
+            (Login { user, .. }, AccessChange::EndLogin { user: owner, .. }) => user == owner,
             (Token(own), AccessChange::RemoveToken(id)) => own == id,
             _ => false,
         }
@@ -201,6 +210,7 @@ impl Access {
             AccessChange::Restore(backup) | AccessChange::RestoreWith(backup, _) => {
                 self.restore(self.lacking(backup))?
             }
+            AccessChange::EndLogin { user, .. } => _ = self.users.get(user).ok_or_else(|| unknown("user", user))?,
         }
         Ok(())
     }
@@ -378,6 +388,7 @@ impl fmt::Display for AccessChange {
             Self::Restore(_) | Self::RestoreWith(..) => {
                 write!(f, "missing users and roles were restored from a backup")
             }
+            Self::EndLogin { user, .. } => write!(f, "user {user} has logged out"),
         }
     }
 }

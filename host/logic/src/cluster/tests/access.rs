@@ -1,6 +1,6 @@
 //! Tests of users, roles and tokens. The simulator also checks random sequences of such changes against a model.
 
-use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, Right, UserChange};
+use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, LOGIN_MS, Right, UserChange};
 use crate::cluster::{ACCESS_LEVEL, Entry, LEVEL, OWN_ACCOUNT_LEVEL, Refusal, State};
 use std::collections::BTreeSet;
 
@@ -274,4 +274,26 @@ fn level_9_stays_compatible() {
         ((entries, state.copies_rules, state.access_history), include_bytes!("../../../fixtures/state_level9.bin"));
     assert_eq!(postcard::to_allocvec(&stored).unwrap(), fixture);
     assert_eq!(postcard::from_bytes(fixture), Ok(stored));
+}
+
+#[test]
+fn a_user_ends_one_login_and_after_sixteen_all() {
+    let mut state = State { level: LEVEL, ..granting("read:*") };
+    let login = Credential::Login { user: "ada".into(), version: state.access.users["ada"].version };
+    let end = |user: &str, expires_ms| Change::EndLogin { user: user.into(), expires_ms };
+    change(&mut state, Change::AddUser(user("grace", ""))).unwrap();
+    assert_eq!(change_as(&mut state, &login, end("grace", 1)), Err(Refusal::Forbidden));
+    let (history, later_ms) = (state.history.clone(), 9 * LOGIN_MS);
+    change_as(&mut state, &login, end("ada", 1)).unwrap();
+    assert_eq!([1, 2].map(|expires_ms| state.ended_logins.include("ada", expires_ms)), [true, false]);
+    // Later releases must still read these bytes.
+    assert_eq!(
+        postcard::to_allocvec(&(end("ada", 1), &state.ended_logins)).unwrap(),
+        b"\x0e\x03ada\x01\x01\x03ada\x01\x01"
+    );
+    for number in 0..=16 {
+        change_as(&mut state, &login, end("ada", later_ms + number)).unwrap();
+        assert!(!state.ended_logins.include("ada", 1), "an expired login needs no entry");
+    }
+    assert!(state.access.rights(&login).is_none() && state.history == history);
 }

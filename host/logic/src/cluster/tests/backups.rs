@@ -1,7 +1,7 @@
 //! Tests of schedules and restores in the cluster state.
 
 use super::{formed, keyspace};
-use crate::cluster::{BACKUP_DETAILS_LEVEL, KeptPeriods, ScheduleOptions};
+use crate::cluster::{BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, KeptPeriods, ScheduleOptions};
 use crate::cluster::{
     BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceMode, RestoreMode, State, Timing,
 };
@@ -161,4 +161,53 @@ fn level_7_stays_compatible() {
     let entries: Vec<Entry> = changes.into_iter().map(|change| Entry::Backup { change: Box::new(change) }).collect();
     let stored = (entries, state.backup_details);
     assert_eq!(postcard::from_bytes(include_bytes!("../../../fixtures/backups_level7.bin")), Ok(stored));
+}
+
+fn completed(name: &str, began_ms: u64) -> Completed {
+    Completed { name: name.into(), began_ms }
+}
+
+#[test]
+fn a_deleted_backup_is_no_longer_the_last_one() {
+    let mut state = State { level: BACKUP_EVENTS_LEVEL, ..formed() };
+    let deleted = |backup| BackupChange::Deleted { backup, remaining: Some(completed("old", 1)) };
+    let last = completed("new", 100 * HOUR_MS);
+    apply(&mut state, schedule("offsite", DAILY)).unwrap();
+    apply(&mut state, BackupChange::Completed { schedule: Some("offsite".into()), backup: last.clone() }).unwrap();
+    apply(&mut state, deleted(completed("new", 5))).unwrap();
+    assert_eq!(state.backups.last.as_ref(), Some(&last), "another repository had that name earlier");
+    apply(&mut state, deleted(last)).unwrap();
+    assert_eq!(state.backups.last, Some(completed("old", 1)));
+    assert!(state.backups.schedules["offsite"].is_due(100 * HOUR_MS));
+    // Later releases must still read these bytes.
+    assert_eq!(postcard::to_allocvec(&deleted(completed("new", 5))).unwrap(), b"\x0e\x03new\x05\x01\x03old\x01");
+}
+
+#[test]
+fn the_history_has_backups_by_hand_and_the_turns_of_a_schedule() {
+    let made = |target: Option<&str>, name| BackupChange::Completed {
+        schedule: target.map(String::from),
+        backup: completed(name, 1),
+    };
+    let failed = |reason: &str| BackupChange::Failed { schedule: "offsite".into(), reason: reason.into() };
+    let history = |level| {
+        let mut state = State { level, history: Default::default(), ..formed() };
+        let scheduled = |name| made(Some("offsite"), name);
+        let changes = [scheduled("a"), scheduled("b"), failed("full"), made(None, "c"), failed("gone"), scheduled("d")];
+        [schedule("offsite", DAILY)].into_iter().chain(changes).for_each(|change| apply(&mut state, change).unwrap());
+        Vec::from_iter(state.history.into_iter().map(|event| event.what))
+    };
+    let expected = [
+        r#"backups to "offsite" were scheduled every 1d"#,
+        r#"backup "a" was made by the schedule"#,
+        r#"the scheduled backup to "offsite" failed"#,
+        r#"backup "c" was made"#,
+        r#"backup "d" was made by the schedule"#,
+    ];
+    assert_eq!(history(BACKUP_EVENTS_LEVEL), expected);
+    assert_eq!(
+        history(BACKUP_EVENTS_LEVEL - 1),
+        [r#"backups to "offsite" were scheduled"#],
+        "as nodes of 0.4.0 have it"
+    );
 }

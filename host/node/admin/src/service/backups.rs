@@ -60,11 +60,20 @@ impl AdminService {
     }
 
     async fn report_one(&self, request: Request<v1::ReportRequest>) -> Result<v1::ReportResponse, Fault> {
-        let (sign, request) = signer_and_message(request);
-        let CompletedBackup { name, began_ms } = request.backup.ok_or_else(|| Fault::invalid("no backup is named"))?;
-        // The caller's clock may be ahead, which would make the backup seem younger than it is.
-        let backup = Completed { name, began_ms: began_ms.min(wall_ms()) };
-        self.propose(self.backup_entry(BackupChange::Completed { schedule: None, backup }, sign)?).await?;
+        let (sign, v1::ReportRequest { backup, deletion }) = signer_and_message(request);
+        // The caller's clock may be ahead, which would make a backup seem younger than it is.
+        let completed = |CompletedBackup { name, began_ms }| Completed { name, began_ms: began_ms.min(wall_ms()) };
+        let change = match (backup, deletion) {
+            (Some(backup), None) => BackupChange::Completed { schedule: None, backup: completed(backup) },
+            (None, Some(v1::BackupDeletion { cluster, backup: Some(backup), remaining })) => {
+                if cluster != format!("{:032x}", self.committed_state().cluster) {
+                    return Err(Fault::invalid("the backup was of another cluster"));
+                }
+                BackupChange::Deleted { backup: completed(backup), remaining: remaining.map(completed) }
+            }
+            _ => return Err(Fault::invalid("the request must name one backup")),
+        };
+        self.propose(self.backup_entry(change, sign)?).await?;
         Ok(v1::ReportResponse {})
     }
 

@@ -41,7 +41,9 @@ impl AdminService {
         let state = caller.state();
         let permit = caller.permit(&state);
         let names = state.keyspaces.values().map(|keyspace| &keyspace.name);
+        let lost = state.losses.open.keys().filter_map(|id| Some(&state.keyspaces.get(id)?.name));
         IdentityResponse {
+            lost: lost.filter(|name| permit.shows_keyspace(name)).cloned().collect(),
             cluster: format!("{:032x}", state.cluster),
             cluster_name: self.handle.site.cluster_name.clone(),
             node: self.handle.node.0,

@@ -15,7 +15,7 @@ use mks_admin::AccessService;
 use mks_format::fault::Fault;
 use mks_format::input::{self, WholeNumber};
 use mks_proto::v1::access_server::Access;
-use mks_proto::v1::{AccountRequest, ChangePasswordRequest, CreateTokenRequest, RevokeTokenRequest};
+use mks_proto::v1::{AccountRequest, ChangePasswordRequest, CreateTokenRequest, LogoutRequest, RevokeTokenRequest};
 use mks_runtime::service::handle::Handle;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -26,9 +26,10 @@ const LOGIN_BYTES_MAX: usize = 8 << 10;
 /// The size limit of a change of an account, which may have two passwords.
 const CHANGE_BYTES_MAX: usize = 2 * LOGIN_BYTES_MAX;
 
-pub(crate) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter<Handle>); 6] {
     [
         ("/v1/login", post(login)),
+        ("/v1/logout", post(logout)),
         ("/v1/account", get(account)),
         ("/v1/account/password", post(change_password)),
         ("/v1/account/tokens", post(create_token)),
@@ -56,6 +57,20 @@ async fn login(
         Ok(respond("LoginResponse", caller.log_in(user, &password).await.map(tonic::Response::new)))
     };
     answer.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// `POST /v1/logout`
+async fn logout(
+    State(handle): State<Handle>,
+    Extension(caller): CallerExtension,
+    _: NoParams,
+    headers: HeaderMap,
+) -> Response {
+    audited(&caller, "ChangeAccessResponse", async {
+        origin::check(&headers, &handle.http_origins)?;
+        Ok(AccessService::new(handle).logout(request(Arc::clone(&caller), LogoutRequest {})).await?)
+    })
+    .await
 }
 
 /// `GET /v1/account`

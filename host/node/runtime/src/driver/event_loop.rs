@@ -21,14 +21,14 @@ use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView, VIEW_PERIO
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Entry, State};
-use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, KeyspaceId, NodeId};
 use mks_logic::model::time::{MonoUs, Now};
 use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
-use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::job::{Done, HintCount, Job, PluginInput, PluginJob};
-use mks_logic::protocol::operation::OperationKind;
+use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_os::lifecycle::Lifecycle;
 use mks_registry::{Logs, Shadows};
 use std::collections::{BTreeMap, VecDeque};
@@ -125,6 +125,8 @@ struct PendingRequest {
     waiter: Waiter,
     /// The operation kind under which metrics count this request. `None` if they ignore it.
     kind: Option<OperationKind>,
+    /// The keyspace of a range or a scan.
+    listed: Option<KeyspaceId>,
     since_us: MonoUs,
 }
 
@@ -356,7 +358,8 @@ impl EventLoop {
         if kind.is_some() {
             self.parts.metrics.traffic.request(&request.operation);
         }
-        self.waiting.insert(ticket, PendingRequest { waiter, kind, since_us: now.mono_us });
+        let listed = if let Operation::List(listing) = &request.operation { Some(listing.span.keyspace) } else { None };
+        self.waiting.insert(ticket, PendingRequest { waiter, kind, listed, since_us: now.mono_us });
         self.step_at(now, Input::Client { ticket, request }, trace);
     }
 
@@ -434,9 +437,12 @@ impl EventLoop {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        if let Some(PendingRequest { waiter, kind, since_us }) = self.waiting.remove(&ticket) {
+        if let Some(PendingRequest { waiter, kind, listed, since_us }) = self.waiting.remove(&ticket) {
             if let Some(kind) = kind {
                 self.parts.metrics.reply(kind, &reply, self.parts.links.clock.mono_us().saturating_sub(since_us));
+                if let (Some(keyspace), Ok(Answer::Listed { count, .. })) = (listed, &reply) {
+                    self.parts.metrics.traffic.listed(keyspace, *count);
+                }
             }
             match waiter {
                 Waiter::One(_) => self.replies.push((waiter, reply)),

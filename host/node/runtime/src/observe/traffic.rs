@@ -26,6 +26,7 @@ const SAMPLE_MIN: usize = 4;
 /// The requests to one keyspace that this node received from clients.
 #[derive(Debug)]
 pub struct Requests {
+    /// Each key that a range or a scan has found counts as one read.
     pub reads: u64,
     /// Each item of a batch counts as one write.
     pub writes: u64,
@@ -67,21 +68,21 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Counts an operation that a client has sent to this node.
+    /// Counts an operation that a client has sent to this node, unless only its answer tells how many keys it reads.
     pub fn request(&self, operation: &Operation) {
         let (keyspaces, rng) = &mut *self.requests.lock();
         operation.for_each_access(|access| {
-            let earlier = keyspaces.len() as u32;
-            let requests = keyspaces.entry(access.keyspace).or_insert_with(|| {
-                let capacity = SAMPLE_MAX.unbounded_shr(earlier).max(SAMPLE_MIN);
-                Requests { reads: 0, writes: 0, keys: KeySample::new(capacity) }
-            });
+            let Some(key) = access.key else { return };
+            let requests = requests_of(keyspaces, access.keyspace);
             let is_read = matches!(access.kind.right(), Right::Read);
             *(if is_read { &mut requests.reads } else { &mut requests.writes }) += 1;
-            if let Some(key) = access.key {
-                requests.keys.offer(key, is_read, next_random(rng));
-            }
+            requests.keys.offer(key, is_read, next_random(rng));
         });
+    }
+
+    /// Counts the keys that a range or a scan has found.
+    pub fn listed(&self, keyspace: KeyspaceId, keys: u64) {
+        requests_of(&mut self.requests.lock().0, keyspace).reads += keys;
     }
 
     /// Counts calls of a keyspace's resolver or data type.
@@ -101,6 +102,11 @@ impl Traffic {
         let requests = take(&mut self.requests.lock().0);
         Period { requests, plugins: take(&mut *self.plugins.lock()) }
     }
+}
+
+fn requests_of(keyspaces: &mut BTreeMap<KeyspaceId, Requests>, keyspace: KeyspaceId) -> &mut Requests {
+    let capacity = SAMPLE_MAX.unbounded_shr(keyspaces.len() as u32).max(SAMPLE_MIN);
+    keyspaces.entry(keyspace).or_insert_with(|| Requests { reads: 0, writes: 0, keys: KeySample::new(capacity) })
 }
 
 /// A linear congruential generator with Knuth's constants. It costs one multiplication, and its high bits are uniform.
@@ -132,13 +138,14 @@ mod tests {
         let traffic = Traffic::default();
         ["a", "b", "b"].into_iter().for_each(|name| get(&traffic, 1, name));
         traffic.request(&Operation::Delete { key: key(1, "b") });
+        traffic.listed(KeyspaceId(1), 20);
         let period = traffic.take();
         let keys = keys_of(&period, 1);
         let rates: Vec<_> =
             keys.iter().map(|key| (&key.partition_key[..], key.reads_per_second, key.writes_per_second)).collect();
         assert_eq!(rates, [(&b"b"[..], 2.0, 1.0), (&b"a"[..], 1.0, 0.0)]);
         let Requests { reads, writes, .. } = period.requests[&KeyspaceId(1)];
-        assert_eq!((reads, writes), (3, 1));
+        assert_eq!((reads, writes), (23, 1));
         assert!(traffic.take().requests.is_empty());
     }
 

@@ -1,7 +1,7 @@
 //! Authentication: verifies the certificate, token or password of a call.
 
 use super::audit::{Event, Line};
-use super::bearer::{Authorization, LOGIN_MS, Proof};
+use super::bearer::{Authorization, Proof};
 use super::caller::Caller;
 use super::connection::Connection;
 use super::denial::Denial;
@@ -11,7 +11,7 @@ use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 use mks_format::fault::Fault;
 use mks_logic::cluster::State;
-use mks_logic::cluster::access::Credential;
+use mks_logic::cluster::access::{Credential, LOGIN_MS};
 use mks_os::clock::wall_ms;
 use mks_proto::v1::LoginResponse;
 use mks_tls::{Certificate, Name};

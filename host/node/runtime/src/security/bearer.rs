@@ -15,9 +15,6 @@ use mks_format::keys::ClusterKeys;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::{Credential, ROOT};
 
-/// How long a login token is valid.
-pub const LOGIN_MS: u64 = 3_600_000;
-
 /// A credential that is known to be authentic. Revocation and expiry are checked separately, for each operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
@@ -28,6 +25,12 @@ pub struct Proof {
 }
 
 impl Proof {
+    /// When a login token expires, which identifies it. `None` for other credentials.
+    #[must_use]
+    pub fn login_expires_ms(&self) -> Option<u64> {
+        self.expires_ms.filter(|_| matches!(self.credential, Credential::Login { .. }))
+    }
+
     /// The kind of the credential, with the id by which it can be revoked.
     pub fn kind(&self) -> String {
         match &self.credential {

@@ -76,6 +76,9 @@ impl Caller {
         if self.security().blocked.load().lists(proof, &state.access_history) {
             return Err(Denial::Blocked);
         }
+        if proof.login_expires_ms().is_some_and(|expires_ms| state.ended_logins.include(&proof.user, expires_ms)) {
+            return Err(Denial::Revoked);
+        }
         state.access.rights(&proof.credential).ok_or(Denial::Revoked)
     }
 }

@@ -45,6 +45,18 @@ async fn a_new_password_needs_the_old_one_and_ends_logins() {
 }
 
 #[tokio::test]
+async fn a_logout_ends_only_its_own_login() {
+    let (guarded, token, login) = with_ada().await;
+    guarded.node.log.edit(|state| state.level = mks_logic::cluster::LOGOUT_LEVEL);
+    let other = log_in(&guarded, "the old one").await.unwrap();
+    let status = async |token: &str, request| send(&guarded, token, request, Value::Null).await.status;
+    assert_eq!([status(&token, "POST /v1/logout").await, status(&login, "POST /v1/logout").await], [400, 200]);
+    for (token, expected) in [(login, 401), (other, 200), (token, 200)] {
+        assert_eq!(status(&token, "GET /v1/account").await, expected);
+    }
+}
+
+#[tokio::test]
 async fn users_create_list_and_revoke_only_their_own_tokens() {
     let (guarded, token, login) = with_ada().await;
     let of_grace = guarded.user("grace", "write:default").await;

@@ -25,6 +25,7 @@ const TABLE: &[(&str, &str)] = &[
     ("-R--A", "Kv/GetMany, POST /get-many, GET /view/k"),
     ("--W-A", "POST /batch, POST /apply/k, PUT /state/k, POST /touch/k"),
     ("-RWOA", "Access/Account, Access/ChangePassword, Access/CreateToken, Access/RevokeToken, GET /v1/account"),
+    ("-RWOA", "Access/Logout, POST /v1/logout"),
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState, Kv/PutStateIfAbsent"),
     ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/ApplyIf, Kv/Touch, Kv/PutKeepingTtl, Kv/ApplyKeepingTtl"),

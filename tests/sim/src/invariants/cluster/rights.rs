@@ -75,6 +75,7 @@ impl Model {
             AccessChange::RevokeKey(key) => self.set(&format!("key {key}"), "is", "revoked", true),
             AccessChange::RestoreKey(key) => self.set(&format!("key {key}"), "is", "revoked", false),
             AccessChange::Initialize | AccessChange::Mode(_) => {}
+            AccessChange::EndLogin { .. } => unreachable!("no run ends a login"),
             AccessChange::Restore(_) | AccessChange::RestoreWith(..) => unreachable!("no run restores users"),
         }
     }

@@ -9,6 +9,9 @@ pub struct Tally {
     pub writes: Latencies,
     /// The reads and writes that failed.
     pub errors: u64,
+    /// The keys that the operations have read and written, as the traffic of the keyspaces counts them.
+    pub keys_read: u64,
+    pub keys_written: u64,
 }
 
 impl Tally {
@@ -16,6 +19,8 @@ impl Tally {
         self.reads.add(&other.reads);
         self.writes.add(&other.writes);
         self.errors = self.errors.saturating_add(other.errors);
+        self.keys_read = self.keys_read.saturating_add(other.keys_read);
+        self.keys_written = self.keys_written.saturating_add(other.keys_written);
     }
 
     /// One of `parts` equal shares of the operations that were counted after `earlier`, rounded down.
@@ -25,6 +30,8 @@ impl Tally {
             reads: self.reads.share_since(&earlier.reads, parts),
             writes: self.writes.share_since(&earlier.writes, parts),
             errors: self.errors.saturating_sub(earlier.errors) / parts,
+            keys_read: self.keys_read.saturating_sub(earlier.keys_read) / parts,
+            keys_written: self.keys_written.saturating_sub(earlier.keys_written) / parts,
         }
     }
 }

@@ -10,7 +10,7 @@ pub(super) const RECENT_SECONDS: u64 = 10;
 
 /// Describes the operations of `nodes` nodes in a period that begins at `second` and has data for `seconds` seconds.
 pub(super) fn point(second: u64, seconds: u32, nodes: u32, tally: &Tally) -> LoadPoint {
-    let Tally { reads, writes, errors } = tally;
+    let Tally { reads, writes, errors, keys_read, keys_written } = tally;
     let mut all = reads.clone();
     all.add(writes);
     LoadPoint {
@@ -20,6 +20,8 @@ pub(super) fn point(second: u64, seconds: u32, nodes: u32, tally: &Tally) -> Loa
         reads: reads.count(),
         writes: writes.count(),
         errors: *errors,
+        keys_read: *keys_read,
+        keys_written: *keys_written,
         p50_ms: all.quantile_ms(0.5),
         p99_ms: all.quantile_ms(0.99),
         read_p50_ms: reads.quantile_ms(0.5),
@@ -34,10 +36,14 @@ pub(super) fn to_wire(second: u64, tally: &Tally, disk_bytes: u64) -> LoadSecond
     let narrow = |count: &u64| u32::try_from(*count).unwrap_or(u32::MAX);
     let buckets = |latencies: &Latencies| latencies.buckets().iter().map(narrow).collect();
     let (reads, writes) = (buckets(&tally.reads), buckets(&tally.writes));
-    LoadSecond { second, reads, writes, errors: narrow(&tally.errors), disk_bytes }
+    let (keys_read, keys_written) = (Some(narrow(&tally.keys_read)), Some(narrow(&tally.keys_written)));
+    LoadSecond { second, reads, writes, errors: narrow(&tally.errors), disk_bytes, keys_read, keys_written }
 }
 
 pub(super) fn from_wire(second: &LoadSecond) -> Tally {
-    let latencies = |buckets: &[u32]| buckets.iter().copied().map(u64::from).collect();
-    Tally { reads: latencies(&second.reads), writes: latencies(&second.writes), errors: second.errors.into() }
+    let latencies = |buckets: &[u32]| Latencies::from_iter(buckets.iter().copied().map(u64::from));
+    let (reads, writes) = (latencies(&second.reads), latencies(&second.writes));
+    let keys_read = second.keys_read.map_or_else(|| reads.count(), u64::from);
+    let keys_written = second.keys_written.map_or_else(|| writes.count(), u64::from);
+    Tally { reads, writes, errors: second.errors.into(), keys_read, keys_written }
 }

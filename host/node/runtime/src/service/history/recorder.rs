@@ -79,7 +79,11 @@ impl Recorder {
 
     /// Records the seconds that have ended since the previous reading. At least one must have ended.
     pub(super) fn record(&mut self, now_ms: u64, reading: Reading) {
-        let Reading { operations, cpu, traffic, keyspaces, load, mut absent } = reading;
+        let Reading { mut operations, cpu, traffic, keyspaces, load, mut absent } = reading;
+        // The last share takes what rounding has left, so all keys of earlier readings are recorded.
+        let requests = || traffic.requests.values();
+        operations.keys_read = self.recorded.keys_read + requests().map(|requests| requests.reads).sum::<u64>();
+        operations.keys_written = self.recorded.keys_written + requests().map(|requests| requests.writes).sum::<u64>();
         let end = (now_ms / 1_000).max(self.next_second + 1);
         for second in self.next_second.max(end.saturating_sub(SPREAD_SECONDS_MAX))..end {
             let share = operations.share_since(&self.recorded, end - second);

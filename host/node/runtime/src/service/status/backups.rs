@@ -22,6 +22,7 @@ pub fn backups(state: &State) -> BackupStatus {
         BackupSchedule {
             options: Some(options_message(details.options)),
             damage: details.damage.unwrap_or_default(),
+            overdue: schedule.is_overdue(now_ms, GRACE_MS),
             target: target.clone(),
             timing: Some(BackupTiming { every_ms, offset_ms, keep }),
             last: schedule.last.as_ref().map(completed),
