@@ -4,16 +4,31 @@ use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
-use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::ReceiptJob;
+use mks_logic::protocol::request::Request;
 use mks_logic::replica::SIBLINGS_MAX;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(crate) struct Bounds;
+pub(crate) struct Bounds {
+    /// The operations that the request may take with which each node has ceased to be idle.
+    first_requests: BTreeMap<NodeId, usize>,
+}
 
 impl Invariant for Bounds {
     fn name(&self) -> &'static str {
         "bounds"
+    }
+
+    fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
+        if sim.machine(node).node.as_ref().is_some_and(|process| process.load().operations == 0) {
+            // Each item of a retry reads its key before it writes.
+            let of_retry = |request: &Request| if request.retried { 2 * request.operation.count() } else { 0 };
+            let operations = if let Input::Client { request, .. } = input { of_retry(request) } else { 0 };
+            self.first_requests.insert(node, operations);
+        }
+        Ok(())
     }
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
@@ -28,7 +43,8 @@ impl Invariant for Bounds {
         //   the read before a plugin call. So may each request of a backup: the read that confirms a linearizable key.
         let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
         let further = if sim.plan.backups { limits.operations_max } else { 1 };
-        let operations = limits.operations_max.max(items) + further;
+        let first_request = self.first_requests.get(&node).copied().unwrap_or(0);
+        let operations = limits.operations_max.max(items).max(first_request) + further;
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX + ReceiptJob::RESERVE
             && load.early <= limits.early_messages_max;
