@@ -1,6 +1,7 @@
 //! The plugins of this node: checks them, stores them on disk, and loads them into the sandbox.
 
 mod upload;
+mod corrections;
 
 pub use upload::Upload;
 
@@ -345,6 +346,7 @@ impl Plugins {
                 Err(error) => self.set_status(hash, LocalStatus::Missing(error.to_string())),
             }
         }
+        self.load_corrections(state);
         tracing::info!(plugins = state.plugins.len(), fingerprint = self.fingerprint(), "opened the plugin directory");
     }
 

@@ -2,15 +2,11 @@
 
 use super::Reconciler;
 use crate::registry::built_in;
-use mks_logic::cluster::{Copies, Entry, Keyspace, REMOVALS_LEVEL, State};
-use mks_logic::model::id::{Dot, Incarnation, NodeId};
-use mks_logic::model::time::Hlc;
-use mks_logic::port::{DataTypes, ResolverHash, Role, TypeError};
+use mks_logic::cluster::{Copies, Entry, Keyspace, State};
+use mks_logic::port::{ResolverHash, Role};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// From this feature level on, all `json` keyspaces take only objects as patches.
-const OBJECT_PATCHES_LEVEL: u32 = 9;
 /// How long a node keeps a data type after its keyspaces have got the corrected one. No request runs longer.
 const REPLACED_TYPE_KEPT: Duration = Duration::from_secs(120);
 
@@ -70,23 +66,8 @@ impl Reconciler {
         }
     }
 
-    /// This binary's build of a keyspace's data type, if the keyspace's build has a fault that `level` corrects.
     async fn correction(&self, keyspace: &Keyspace, level: u32) -> Option<ResolverHash> {
-        let (name, used) = (keyspace.resolver.clone(), keyspace.resolver_hash);
-        self.on_disk(move |plugins| {
-            let (_, own, _) = plugins.builtins().plugins().into_iter().find(|(built_in, ..)| *built_in == name)?;
-            let types = plugins.data_types();
-            let lacks_trimming = || !types.trims(used) && types.trims(own);
-            let misreads_patches = || level >= OBJECT_PATCHES_LEVEL && name == "json" && takes_arrays(types, used);
-            let lacks_removals = || level >= REMOVALS_LEVEL && !types.keeps_removals(used) && types.keeps_removals(own);
-            (own != used && (lacks_trimming() || lacks_removals() || misreads_patches())).then_some(own)
-        })
-        .await
+        let keyspace = keyspace.clone();
+        self.on_disk(move |plugins| plugins.correction(&keyspace, level)).await
     }
-}
-
-/// Whether a build of `json` fails to refuse an array as a patch.
-fn takes_arrays(types: &dyn DataTypes, json: ResolverHash) -> bool {
-    let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 1 };
-    !matches!(types.apply(json, (dot, Hlc(1)), &[], &"[]".into()), Err(TypeError::Refused(_)))
 }
