@@ -34,7 +34,8 @@ async fn a_loss_lasts_until_a_restore_or_the_operator_ends_it() {
     });
     let take = format!("mks put {lost} taken -k locks --if-absent");
     shell.fails(&take, 1, &["DATA_LOST", "mks keyspace accept-loss locks"]);
-    for read in [format!("get {lost_order}"), "list --count".to_owned(), "export".to_owned()] {
+    // An export may print whole partitions before it meets a lost one.
+    for read in [format!("get {lost_order}"), "list --count".to_owned(), "export >/dev/null".to_owned()] {
         shell.fails(&format!("mks {read} -k orders"), 1, &["DATA_LOST", "mks keyspace accept-loss orders"]);
     }
     assert!((1..KEYS as usize).contains(&shell.export("--keyspace orders --r 1").len()));
