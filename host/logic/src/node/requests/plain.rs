@@ -18,6 +18,7 @@ use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::Operation;
+use crate::protocol::reach::Reach;
 use crate::protocol::request::{Request, Turn};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -185,7 +186,13 @@ impl Node {
     /// The owners that get a claim, and the number that must answer: a majority, unless it is out of reach and the
     /// write itself needs fewer.
     fn claim_quorum(&self, key: &Key, request: &Request) -> (Nodes, usize) {
-        let owners = self.view.owners(self.view.place_of(key), request.reach);
+        let (keyspace, partition) = self.view.place_of(key);
+        if request.reach == Reach::All && self.view.state.regions.exist() {
+            // Each attempt is coordinated in the region that it reaches, so only a majority of all owners meets both.
+            let all = self.view.state.owners_of(partition, keyspace).read;
+            return (Nodes::from_slice(all), all.len() / 2 + 1);
+        }
+        let owners = self.view.owners((keyspace, partition), request.reach);
         let w = if request.sloppy { 1 } else { request.quorum.unwrap_or(owners.w[0]) };
         let is_reachable = |owner: &&NodeId| **owner == self.view.me || self.view.is_reachable(**owner);
         let reachable = owners.read.iter().filter(is_reachable).count();
