@@ -28,7 +28,18 @@ impl Node {
                 self.acceptor.note_restored(&self.view, key);
             }
         }
-        self.route_outcome(step, job, outcome);
+        let has_failed = outcome.store_failed();
+        let readers = self.jobs.unsynced.end(job);
+        self.route_once_synced(step, job, outcome);
+        for (reader, read) in readers {
+            self.route_once_synced(step, reader, if has_failed { read.into_failure() } else { read });
+        }
+    }
+
+    fn route_once_synced(&mut self, step: &mut Step<'_>, job: JobId, outcome: Outcome) {
+        if let Some(outcome) = self.jobs.unsynced.hold(self.view.me, job, outcome) {
+            self.route_outcome(step, job, outcome);
+        }
     }
 
     fn route_outcome(&mut self, step: &mut Step<'_>, job: JobId, outcome: Outcome) {

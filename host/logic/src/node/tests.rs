@@ -29,4 +29,5 @@ mod retries;
 mod sloppy;
 mod slow_nodes;
 mod solo;
+mod unsynced;
 mod watch;

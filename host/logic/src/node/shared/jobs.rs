@@ -1,5 +1,6 @@
 //! Tracks this node's unfinished disk jobs.
 
+use super::unsynced::Unsynced;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::NodeId;
 use crate::protocol::job::JobId;
@@ -59,6 +60,7 @@ pub(crate) struct Jobs {
     /// The receipt that each running write may store, and the same pairs ordered by receipt.
     receipts: BTreeMap<JobId, ReceiptId>,
     by_receipt: BTreeSet<(ReceiptId, JobId)>,
+    pub(crate) unsynced: Unsynced,
 }
 
 impl Jobs {

@@ -5,6 +5,7 @@
 pub(crate) mod serial;
 pub(crate) mod stats;
 pub(crate) mod pace;
+pub(crate) mod unsynced;
 pub(crate) mod jobs;
 pub(crate) mod ring_digests;
 pub(crate) mod delays;

@@ -48,6 +48,11 @@ pub(crate) fn submit_write(cx: &mut NodeContext<'_>, acceptor: &mut Acceptor, mu
     // The store needs a unique timestamp to allocate a dot, and gets the one that was just issued for this write.
     if origin.is_new() && version.dot.counter == 0 {
         job.allocate_dot = Some(cx.clock.latest().0);
+        // The new state of a data type contains the earlier ones, so it must not leave this node before their fsync.
+        if *durability == Durability::Sync || job.apply.is_some() && cx.jobs.unsynced.has_write_of(key) {
+            *durability = Durability::Sync;
+            cx.jobs.unsynced.begin(job.job, key, version.written);
+        }
     }
     cx.jobs.note_value(job.job, version.value_bytes());
     if let Some(id) = *receipt {

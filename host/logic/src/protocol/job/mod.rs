@@ -22,9 +22,11 @@ pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, ReceiptJob, W
 pub use scrub::{Checked, Pass, Scanned, ScrubJob, ScrubOutcome, ScrubProgress, ScrubWork, WideKey};
 
 use crate::model::id::Key;
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::exchange::Found;
 use crate::protocol::message::{PageOutcome, ReadOutcome, Refused, WriteOutcome};
+use crate::protocol::page::Row;
 use alloc::boxed::Box;
 
 /// Identifies a disk job within one process. A later job has a greater id.
@@ -223,6 +225,30 @@ impl WriteJob {
 }
 
 impl Outcome {
+    /// The records that the job has read for a client or for another owner.
+    pub(crate) fn records(&self) -> impl Iterator<Item = &Record> {
+        let (single, rows, compared): (_, &[Row], &[(Key, Record)]) = match self {
+            Self::Found(ReadOutcome::Record(record)) | Self::Written(WriteOutcome::DedupAnswer(Some((_, record)))) => {
+                (Some(record), &[], &[])
+            }
+            Self::Listed(PageOutcome::Page(page)) => (None, &page.rows, &[]),
+            Self::Compared(Found::Differences { records, .. } | Found::Records { records, .. }) => (None, &[], records),
+            _ => (None, &[], &[]),
+        };
+        single.into_iter().chain(rows.iter().map(|row| &row.record)).chain(compared.iter().map(|(_, record)| record))
+    }
+
+    /// Replaces an outcome with [records](Self::records) by a failure of the store.
+    pub(crate) fn into_failure(self) -> Self {
+        match self {
+            Self::Found(_) => Self::Found(ReadOutcome::Refused(Refused::Store)),
+            Self::Written(_) => Self::Written(WriteOutcome::Refused(Refused::Store)),
+            Self::Listed(_) => Self::Listed(PageOutcome::Refused(Refused::Store)),
+            Self::Compared(_) => Self::Compared(Found::Failed),
+            other => other,
+        }
+    }
+
     /// Why a job on records or hints was refused.
     #[must_use]
     pub const fn refusal(&self) -> Option<Refused> {
@@ -256,7 +282,6 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::record::Record;
     use crate::testing::{job, key, version};
 
     #[test]
