@@ -56,12 +56,14 @@ pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, 
 pub use membership::following::{CopiesRule, N_DEFAULT};
 pub use membership::generation::Generation;
 pub use membership::guards::keeper::{DiskHistory, DiskMark, KEEPER_WAIT_MS, MarkKeeper};
+pub use membership::guards::lost_log::{BoundProof, Guarantor, OwnBound, WithoutLeader};
 pub use membership::guards::rebuilds::{Rebuild, RebuildChange, RebuildScope, RebuildStage, Rebuilds};
 pub use membership::guards::status::{Duty, NodeStatus};
 pub use membership::losses::{Loss, Losses};
 pub use membership::plan::regions::RegionDryRun;
 pub use membership::plan::{Load, Plan};
 pub use membership::recovery::Recovery;
+pub use membership::recovery::survey::{Obstacle, Survivor, Survivors};
 pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
 pub use membership::tables::Tables;

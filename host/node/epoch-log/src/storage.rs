@@ -17,8 +17,10 @@ pub use vote_file::forget_vote;
 pub(super) use vote_file::{Acknowledged, VoteFile};
 
 use mks_logic::cluster::{Applied, Entry, Refusal};
+use mks_logic::model::id::NodeId;
 use mks_logic::port::{Durability, Store, StoreError};
 use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageError, StorageIOError};
+use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::path::Path;
 use std::sync::Arc;
@@ -62,6 +64,11 @@ impl LogCopy {
         let log = log::replacement(self.applied.applied, &self.entries, vote)?;
         store.apply([log, machine::replacement(&self.applied)?].concat(), Durability::Sync)
     }
+}
+
+/// The sets of voters, of which there are two while they change.
+pub(super) fn voter_sets(membership: &Membership) -> Vec<BTreeSet<NodeId>> {
+    membership.membership().get_joint_config().iter().map(|set| set.iter().copied().map(NodeId).collect()).collect()
 }
 
 /// The state after all entries in the log of `store` that follow `applied`, committed or not.

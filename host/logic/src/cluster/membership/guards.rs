@@ -3,3 +3,4 @@
 pub(in crate::cluster) mod rebuilds;
 pub(in crate::cluster) mod status;
 pub(in crate::cluster) mod keeper;
+pub(in crate::cluster) mod lost_log;

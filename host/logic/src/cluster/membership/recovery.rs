@@ -3,6 +3,8 @@
 //! No log commits this entry. One survivor applies it to the latest state that any of them has, and the result is the
 //! first state of a new log. `docs/design/recovery.md` explains why they keep every write that they had.
 
+pub(in crate::cluster) mod survey;
+
 use super::generation::Generation;
 use super::guards::rebuilds::Rebuild;
 use super::regions::Region;

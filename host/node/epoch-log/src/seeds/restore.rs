@@ -1,7 +1,6 @@
 //! Gives a node that has lost its epoch log an identity, a state and a vote again, before Raft starts.
 //!
-//! The node may have acknowledged entries that it no longer has. It must not help to elect a leader that lacks them. So
-//! it needs a bound on what it has acknowledged: from the leader, or else from its own file with the vote.
+//! The node needs a bound on what it has acknowledged: from another member, or else its [`OwnBound`].
 
 use crate::codec::{decode, encode};
 use crate::identity::{Identity, member_file};
@@ -10,7 +9,7 @@ use crate::storage::{Acknowledged, AppliedState, LogCopy, LogId, Vote};
 use crate::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use mks_logic::cluster::State;
+use mks_logic::cluster::{OwnBound, State, WithoutLeader};
 use mks_logic::model::id::NodeId;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -24,8 +23,6 @@ const LEADER_WAIT: Duration = Duration::from_secs(8);
 const ANSWER_WAIT: Duration = Duration::from_secs(12);
 const PAUSE: Duration = Duration::from_millis(300);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// How many entries the only voter assumes to be lost, if its file with the vote is lost too.
-const LOST_ENTRIES_MAX: u64 = 1_000;
 
 /// Replaces the epoch log in the store. Returns the last entry that this node may have acknowledged.
 pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartError> {
@@ -65,16 +62,19 @@ fn peers(node: NodeId, seeds: &[String], state: Option<&State>) -> BTreeSet<Stri
 
 /// What a node can start from without a leader. The only voter gives up the entries that it has lost.
 fn without_leader(node: NodeId, copy: LogCopy, acknowledged: Option<Acknowledged>) -> Option<(LogCopy, Acknowledged)> {
-    let is_complete = acknowledged.is_some_and(|own| own.last_log <= copy.last_log());
-    if is_complete || !copy.applied.membership.voter_ids().eq([node.0]) {
-        return Some((copy, acknowledged?));
-    }
+    let bound = acknowledged.map_or(OwnBound::Unknown, |own| match own.last_log {
+        Some(last) if own.last_log > copy.last_log() => OwnBound::Beyond(last.index),
+        _ => OwnBound::Reached,
+    });
+    let is_only_voter = copy.applied.membership.voter_ids().eq([node.0]);
+    let lost = match bound.without_leader(copy.applied.applied.map_or(0, |last| last.index), is_only_voter) {
+        WithoutLeader::Wait => return None,
+        WithoutLeader::Resume => return Some((copy, acknowledged?)),
+        WithoutLeader::Skip(lost) => lost,
+    };
     let mut known = copy.applied;
     let applied = known.applied?;
-    let last = acknowledged
-        .and_then(|own| own.last_log)
-        .unwrap_or(LogId { index: applied.index + LOST_ENTRIES_MAX, ..applied });
-    let lost = last.index.saturating_sub(applied.index);
+    let last = acknowledged.and_then(|own| own.last_log).unwrap_or(LogId { index: applied.index + lost, ..applied });
     warn!("this node is the only voter, and may have lost the latest configuration changes. See `mks epoch`");
     Arc::make_mut(&mut known.state).skip_lost_entries(node, lost);
     // No learner has an entry with this index, so each gets a snapshot.

@@ -3,11 +3,10 @@
 use super::addresses::still_runs;
 use crate::codec::CodecError;
 use crate::shared::SharedLog;
-use crate::storage::Acknowledged;
+use crate::storage::{Acknowledged, voter_sets};
 use crate::wire::Permit;
-use mks_logic::cluster::{Entry, RebuildChange, Refusal};
+use mks_logic::cluster::{BoundProof, Entry, Guarantor, RebuildChange};
 use mks_logic::model::id::NodeId;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -46,32 +45,26 @@ pub(crate) async fn save_member_file(core: &SharedLog) -> bool {
 }
 
 /// Tells `node`, which has lost its epoch log, what it can have acknowledged.
-///
-/// This node knows that if it commits an entry without `node`, after every election in which `node` has voted is over.
-/// One of two voters knows it at once, because nothing was decided without it.
 pub(crate) async fn permit(core: &SharedLog, node: NodeId) -> Result<Permit, CodecError> {
     let later = || Permit::Later { leader: core.leader_address().map(|(_, address)| address) };
-    let pair = [BTreeSet::from([core.options.node.0, node.0])];
-    let is_pair = *core.membership().membership().get_joint_config() == pair && core.lost_up_to <= core.last_log();
-    if node == core.options.node || !is_pair && !core.is_leader() {
-        return Ok(later());
-    }
     let state = core.state.borrow().clone();
-    let Some(member) = state.members.get(&node) else {
-        let unknown =
-            format!("{node} is not a member of this cluster, so it can't be rebuilt. Empty its data directory");
-        let is_removed = state.removed.contains_key(&node);
-        return Ok(Permit::Refused(if is_removed { Refusal::Removed { node }.to_string() } else { unknown }));
+    let guarantor = Guarantor {
+        me: core.options.node,
+        voters: &voter_sets(&core.membership()),
+        is_leader: core.is_leader(),
+        has_whole_log: core.lost_up_to <= core.last_log(),
     };
-    if let Err(refusal) = state.check_can_rebuild() {
-        return Ok(Permit::Refused(refusal.to_string()));
-    }
+    let (proof, member) = match (guarantor.proof_for(&state, node), state.members.get(&node)) {
+        (Ok(Some(proof)), Some(member)) => (proof, member),
+        (Ok(_), _) => return Ok(later()),
+        (Err(refusal), _) => return Ok(Permit::Refused(refusal.to_string())),
+    };
     let elections = sleep(Duration::from_millis(core.options.timing.election_ms));
     if tokio::join!(still_runs(core, member), elections).0 {
         let address = &member.addresses.peer;
         return Ok(Permit::Refused(format!("{node} still runs at {address}, so this process can't take its place")));
     }
-    if !is_pair {
+    if proof == BoundProof::Commit {
         match core.write(Entry::Rebuild { change: RebuildChange::TakeTurn { node, is_stuck: true } }).await {
             Ok((Ok(_), _)) => {}
             Ok((Err(refusal), _)) => return Ok(Permit::Refused(refusal.to_string())),

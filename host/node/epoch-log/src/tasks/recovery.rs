@@ -7,12 +7,12 @@ use crate::identity::random_id;
 use crate::interface::{Fence, RecoveryRequest, Survey};
 use crate::seeds::new_log::{self, STATE_WAIT};
 use crate::shared::SharedLog;
-use crate::storage::{AppliedState, LogId, Membership, blocking, with_later_entries};
+use crate::storage::{AppliedState, LogId, Membership, blocking, voter_sets, with_later_entries};
 use crate::wire::{Envelope, Kind, PROBE_WAIT, RecoveryCall, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{Entry, RECOVERY_LEVEL, Recovery, State};
+use mks_logic::cluster::{LEVEL, Obstacle, State, Survivor, Survivors};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use mks_os::clock::wall_ms;
@@ -26,14 +26,8 @@ use tracing::warn;
 /// The pause between two rounds in which a node without a leader asks for a later log.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// A member that answers.
-struct Survivor {
-    address: String,
-    /// The last entry that it has.
-    last: Option<LogId>,
-    hears_leader: bool,
-    level: u32,
-}
+/// The position of a survivor's last entry.
+type Last = Option<LogId>;
 
 /// Follows a recovery that another survivor has begun, until the task is aborted.
 pub(crate) async fn follow(core: Arc<SharedLog>) {
@@ -85,7 +79,7 @@ fn later(why: impl std::fmt::Display) -> Fault {
 }
 
 /// Returns `None` if the member does not answer.
-async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(NodeId, Survivor)>, Fault> {
+async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(NodeId, Survivor<Last>)>, Fault> {
     let Some(address) = core.discovered.address(known, node) else { return Ok(None) };
     let answer = request_status(core.options.wire.as_ref(), &address, PROBE_WAIT).await;
     let Some((status, process)) = answer.ok().filter(|(status, _)| status.node == node && status.cluster != 0) else {
@@ -98,11 +92,12 @@ async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(No
     let view = probed.as_ref().and_then(|probed| probed.view);
     let last = probed.and_then(|probed| probed.raft.last_log_id).max(view.and_then(|view| view.applied));
     let hears_leader = view.is_some_and(|view| view.has_leader);
-    Ok(Some((node, Survivor { address, last, hears_leader, level: process.release.level })))
+    Ok(Some((node, Survivor { last, hears_leader, level: process.release.level })))
 }
 
-async fn call(core: &SharedLog, to: NodeId, address: &str, call: RecoveryCall) -> Result<Option<Vec<u8>>, Fault> {
-    let answer = core.call(address, Kind::Recovery, &call, STATE_WAIT).await;
+async fn call(core: &SharedLog, known: &State, to: NodeId, call: RecoveryCall) -> Result<Option<Vec<u8>>, Fault> {
+    let address = core.discovered.address(known, to).ok_or_else(|| later(format!("{to} has no address")))?;
+    let answer = core.call(&address, Kind::Recovery, &call, STATE_WAIT).await;
     answer.map_err(|error| Fault::new(Reason::Busy, format!("{to} has failed: {error}. Repeat the command")))
 }
 
@@ -110,28 +105,28 @@ fn envelope<T>(core: &SharedLog, to: NodeId, message: T) -> Envelope<T> {
     Envelope { cluster: *core.cluster.borrow(), to, message }
 }
 
-/// Returns the latest state of all members that answer, and those members apart from this node.
-async fn find_survivors(core: &SharedLog) -> Result<(AppliedState, BTreeMap<NodeId, Survivor>), Fault> {
+/// Returns the members that answer, and the latest state of any of them.
+async fn find_survivors(core: &SharedLog) -> Result<(AppliedState, Survivors<Last>), Fault> {
+    let me = core.options.node;
     let mut latest = last_state(core).await.map_err(later)?;
-    let (mut asked, mut survivors) = (BTreeSet::from([core.options.node]), BTreeMap::new());
+    let (mut asked, mut survivors) = (BTreeSet::from([me]), Survivors(BTreeMap::new()));
     // A later state may have further members.
     loop {
         let known = Arc::clone(&latest.state);
         let new = known.members.keys().filter(|node| known.has_living(**node) && asked.insert(**node));
         for answer in join_all(new.map(|node| ask(core, &known, *node))).await {
-            survivors.extend(answer?);
+            survivors.0.extend(answer?);
         }
-        let is_ahead = |(_, one): &(&NodeId, &Survivor)| one.last > latest.applied && one.level >= RECOVERY_LEVEL;
-        let Some((&node, ahead)) = survivors.iter().filter(is_ahead).max_by_key(|(_, one)| one.last) else {
-            return Ok((latest, survivors));
-        };
-        let bytes = call(core, node, &ahead.address, RecoveryCall::LastState(envelope(core, node, ()))).await?;
+        let Some(node) = survivors.ahead_of(latest.applied) else { break };
+        let bytes = call(core, &known, node, RecoveryCall::LastState(envelope(core, node, ()))).await?;
         let fetched = AppliedState::decode(&bytes.unwrap_or_default()).map_err(later)?;
-        survivors.entry(node).and_modify(|one| one.last = None);
+        survivors.0.entry(node).and_modify(|one| one.last = None);
         if fetched.applied > latest.applied {
             latest = fetched;
         }
     }
+    survivors.0.insert(me, Survivor { last: latest.applied, hears_leader: core.leader().is_some(), level: LEVEL });
+    Ok((latest, survivors))
 }
 
 /// The first state of a new log, whose voters are survivors.
@@ -148,25 +143,17 @@ pub(crate) async fn recover(
     core: &SharedLog,
     RecoveryRequest { who, clock, lost }: RecoveryRequest,
 ) -> Result<Survey, Fault> {
-    let me = core.options.node;
-    let (latest, others) = find_survivors(core).await?;
+    let (latest, survivors) = find_survivors(core).await?;
     let state = Arc::clone(&latest.state);
-    let living = state.members.keys().copied().filter(|node| state.has_living(*node));
-    let (survivors, silent): (BTreeSet<_>, _) = living.partition(|node| *node == me || others.contains_key(node));
-    let answers = |voter: &&u64| **voter == me.0 || others.contains_key(&NodeId(**voter));
-    let has_majority = |voters: &BTreeSet<u64>| 2 * voters.iter().filter(answers).count() > voters.len();
-    if latest.membership.membership().get_joint_config().iter().all(has_majority) {
-        return Ok(Survey { state, silent, recovered: None });
-    }
-    if let Some((node, _)) = others.iter().find(|(_, one)| one.level < RECOVERY_LEVEL) {
-        return Err(Fault::invalid(format!("{node} runs a release without recovery. Nothing was changed; upgrade it")));
-    }
-    let own = core.leader().map(|_| me);
-    if let Some(node) = own.or_else(|| others.iter().find(|(_, one)| one.hears_leader).map(|(node, _)| *node)) {
-        return Err(later(format!("{node} is still in contact with a leader of the epoch log")));
-    }
-    let first_survivor = survivors.first().copied().unwrap_or(me);
-    let entry = Entry::Recover { recovery: Recovery { log: random_id().map_err(later)?, survivors, clock } };
+    let silent = survivors.silent(&state);
+    let entry = match survivors.recovery(&state, &voter_sets(&latest.membership), random_id().map_err(later)?, clock) {
+        Ok(Some(entry)) => entry,
+        Ok(None) => return Ok(Survey { state, silent, recovered: None }),
+        Err(old @ Obstacle::OldRelease(_)) => {
+            return Err(Fault::invalid(format!("{old}. Nothing was changed; upgrade it")));
+        }
+        Err(obstacle @ Obstacle::HearsLeader(_)) => return Err(later(obstacle)),
+    };
     let mut recovered = State::clone(&state);
     let applied =
         tokio::task::spawn_blocking(move || recovered.apply(&entry.signed(who, wall_ms())).map(|_| recovered));
@@ -178,9 +165,9 @@ pub(crate) async fn recover(
             return Err(Fault::new(Reason::StalePlan, text));
         }
         let first = first_of_new_log(&latest, Arc::clone(&recovered));
-        if let Some(Survivor { address, .. }) = others.get(&first_survivor) {
-            let order = RecoveryCall::Begin(envelope(core, first_survivor, first.encode().map_err(later)?));
-            call(core, first_survivor, address, order).await?;
+        if let Some(other) = survivors.first(&state).filter(|first| *first != core.options.node) {
+            let order = RecoveryCall::Begin(envelope(core, other, first.encode().map_err(later)?));
+            call(core, &state, other, order).await?;
         } else {
             begin(core, first).await.map_err(later)?;
         }
