@@ -202,8 +202,8 @@ pub(super) async fn wait_for_plan(
 
 fn lost_text(LostData { keyspace, partitions, partitions_total }: &LostData) -> String {
     format!(
-        "LOST: the data of keyspace {keyspace} in {partitions} of {partitions_total} partitions, which have no \
-         owner left"
+        "LOST: the data of keyspace {keyspace} in {partitions} of {partitions_total} partitions, which have too \
+         few owners left to hold every write"
     )
 }
 

@@ -264,8 +264,8 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
     let mut deltas: Vec<Delta> = ports.digests.corrections(partition, bucket, &recomputed);
     // The records of a dropped keyspace go before its digests.
     deltas.retain(|delta| ports.digests.copies(delta.keyspace).is_some());
-    checked.differed = !deltas.is_empty();
-    if checked.differed {
+    checked.differing = deltas.iter().map(|delta| delta.keyspace).collect();
+    if !deltas.is_empty() {
         ports.dots.mark_lost();
         // The digests no longer show the damaged records. After a restart, only these marks tell that they are missing.
         let mark = |key: &Bytes| Change::Put { table: Table::Digests, key: unsure_key(key), value: Bytes::new() };

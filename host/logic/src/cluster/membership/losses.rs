@@ -1,7 +1,7 @@
 //! What the cluster has lost with dead members and damaged stores. `docs/design/losses.md` says who respects that.
 
-use super::tables::Replication;
-use crate::cluster::{Applied, LOSSES_LEVEL, Refusal, State, WATCH_RESET_LEVEL};
+use super::tables::{Replication, Tables};
+use crate::cluster::{Applied, LOSSES_LEVEL, LOST_RECORDS_LEVEL, Refusal, State, WATCH_RESET_LEVEL};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -92,8 +92,21 @@ impl State {
         }
     }
 
-    /// A partition is lost without any owner. A linearizable one is lost without a majority, because each of its writes
-    /// may have reached only that.
+    /// Whether the death of `died` has left too few complete owners to overlap with each write quorum. That is the rule
+    /// of rebuilds and scrub. A region that keeps enough is no loss, and neither are quorums that never overlapped.
+    fn loses_write_quorum(&self, partition: PartitionId, replication: Replication, died: &[NodeId]) -> bool {
+        let is_cut = self.change.as_ref().is_some_and(|change| change.is_cut(partition));
+        let serving = |tables| if is_cut { Tables::after_change(tables) } else { tables };
+        let all = || self.all_tables(partition, replication).map(serving);
+        let is_short = |one: Tables<'_>| one.now.r + one.now.w > one.now.n && self.has_lost_quorum(one, partition);
+        self.level >= LOST_RECORDS_LEVEL
+            && !self.generation.merging.contains_key(&partition)
+            && all().any(|one| one.old.iter().any(|owner| died.contains(owner)))
+            && all().all(is_short)
+    }
+
+    /// A partition is lost without any owner, or with a write quorum. A linearizable one is lost without a majority,
+    /// because each of its writes may have reached only that.
     fn toll(&self, id: KeyspaceId, replication: Replication, died: &[NodeId]) -> Toll {
         let is_linearizable = self.keyspaces[&id].is_linearizable();
         let dead = |owners: &[NodeId]| owners.iter().filter(|owner| !self.has_living(**owner)).count();
@@ -110,7 +123,8 @@ impl State {
             let owners = self.owners_of(partition, id);
             let holders = if can_return { owners.old } else { owners.read };
             let has_no_owners = is_gone(owners.read) && is_gone(holders) && (is_hit(owners.read) || is_hit(holders));
-            if has_no_owners || self.unmerged(partition).any(|node| died.contains(&node)) {
+            let is_unmerged = self.unmerged(partition).any(|node| died.contains(&node));
+            if has_no_owners || is_unmerged || self.loses_write_quorum(partition, replication, died) {
                 toll.partitions.push(partition);
             }
             let mut tables = self.all_tables(partition, replication);

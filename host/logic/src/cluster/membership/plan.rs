@@ -29,7 +29,8 @@ pub struct Plan {
     pub loads: Vec<Load>,
     /// For each partition that would move, the nodes that gain it and the nodes that lose it.
     pub moves: Vec<Move>,
-    /// The keyspaces that lose data, each with the number of partitions whose last owner the request declares dead.
+    /// The keyspaces that lose data, each with the number of partitions of which the request declares too many
+    /// owners dead.
     pub lost: BTreeMap<KeyspaceId, u32>,
     /// The keyspaces whose N follows a change of the members, each with its N before and after.
     pub changes_of_n: Vec<(KeyspaceId, u8, u8)>,
@@ -96,7 +97,8 @@ impl State {
     /// Computes [`Plan::lost`] for a request that leads to the state `then`.
     fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
         let count = |id: KeyspaceId| {
-            let is_lost = |partition: &PartitionId| self.loses_partition(then, *partition, id);
+            let is_recorded = |one| then.losses.include((id, one)) && !self.losses.include((id, one));
+            let is_lost = |one: &PartitionId| is_recorded(*one) || self.loses_partition(then, *one, id);
             self.partitions().filter(is_lost).count() as u32
         };
         self.keyspaces.keys().map(|id| (*id, count(*id))).filter(|(_, count)| *count > 0).collect()

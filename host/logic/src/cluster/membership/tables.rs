@@ -37,6 +37,11 @@ impl<'a> Tables<'a> {
         Self { old, next, now, then }
     }
 
+    /// The tables once the next owners serve alone.
+    pub(super) const fn after_change(self) -> Self {
+        Self { old: self.next, now: self.then, ..self }
+    }
+
     pub(super) fn are_equal(&self) -> bool {
         self.now == self.then && same_nodes(self.old, self.next)
     }

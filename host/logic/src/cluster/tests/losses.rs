@@ -33,16 +33,34 @@ fn accept_loss(name: &str) -> Entry {
 }
 
 #[test]
-fn a_partition_is_lost_with_its_last_owner_or_with_a_linearizable_majority() {
+fn a_partition_is_lost_with_a_write_quorum_or_with_its_last_owner() {
     let mut state = five();
     let (of_n1, shared) = (owned_by(&state, 1, &[1]), owned_by(&state, 3, &[1, 2]));
     assert!(!of_n1.is_empty() && !shared.is_empty());
     apply(&mut state, &[leave(1, true)]);
     assert_eq!((lost(&state, SINGLE), state.losses.open.len()), (of_n1, 1));
     assert_eq!(state.copies_lost_in(KeyspaceId(1)), state.epoch, "it may have had the only copy of a failed write");
+    let planned = state.plan(&[ChangeRequest::Leave { node: NodeId(2), dead: true }]).unwrap().lost;
+    assert_eq!([LOCKS, KeyspaceId(1)].map(|id| planned[&id] as usize), [shared.len(); 2]);
     apply(&mut state, &[leave(2, true)]);
-    assert_eq!((lost(&state, LOCKS), lost(&state, KeyspaceId(1))), (shared, Vec::new()));
-    assert_eq!(state.copies_lost_in(KeyspaceId(1)), state.epoch, "its watchers must start again");
+    assert_eq!((lost(&state, LOCKS), lost(&state, KeyspaceId(1))), (shared.clone(), shared));
+}
+
+#[test]
+fn a_second_death_loses_nothing_once_new_owners_have_fetched_the_partitions() {
+    let mut state = five();
+    apply(&mut state, &[leave(1, true)]);
+    begin(&mut state);
+    hold_all(&mut state);
+    apply(&mut state, &[leave(2, true)]);
+    assert_eq!(lost(&state, KeyspaceId(1)), []);
+}
+
+#[test]
+fn quorums_that_never_overlapped_lose_a_partition_only_with_its_last_owner() {
+    let mut state = five();
+    apply(&mut state, &[create("cache", 3, 1, 1), leave(1, true), leave(2, true)]);
+    assert_eq!(lost(&state, state.keyspace("cache").unwrap().0), []);
 }
 
 #[test]

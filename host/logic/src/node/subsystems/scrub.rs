@@ -16,7 +16,7 @@ pub use self::faults::{DiskFault, FaultKind};
 
 use super::budget::Budget;
 use crate::index::digest::key_hash;
-use crate::model::id::{BUCKETS, Key, NodeId, PartitionId, Place};
+use crate::model::id::{BUCKETS, Key, KeyspaceId, NodeId, PartitionId, Place};
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
@@ -166,6 +166,9 @@ pub(crate) struct Scrubber {
     damaged: VecDeque<Damaged>,
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
+    /// Where records were altered, until it is clear that enough other owners have them, or a loss is recorded.
+    altered: BTreeSet<(KeyspaceId, PartitionId)>,
+    report_altered_at: MonoUs,
     restored: VecDeque<Restored>,
     /// Repaired records that are now known to be up to date, but are still marked "unverified" on disk.
     complete: Vec<Key>,
@@ -393,8 +396,10 @@ impl Scrubber {
 
     fn checked(&mut self, cx: &NodeContext<'_>, place: Place, checked: Checked) -> Option<Action> {
         self.spend(cx, checked.bytes as usize);
-        if checked.differed && checked.damaged.is_empty() {
+        let has_differed = !checked.differing.is_empty();
+        if has_differed && checked.damaged.is_empty() {
             self.add_fault(cx, place, None, FaultKind::Altered);
+            self.altered.extend(checked.differing.iter().map(|keyspace| (*keyspace, place.partition)));
         }
         for engine_key in checked.damaged {
             self.add_fault(cx, place, Some(key_hash(&engine_key)), FaultKind::Damaged);
@@ -402,7 +407,7 @@ impl Scrubber {
                 self.add_damaged(key, cx.now.mono_us);
             }
         }
-        checked.differed.then(|| self.distrust(cx, place))
+        has_differed.then(|| self.distrust(cx, place))
     }
 
     /// Records that a damaged record was replaced on disk with the other owners' versions.

@@ -1,8 +1,9 @@
 //! Jobs that verify the records on this node's disk, and restore damaged ones.
 
 use super::JobId;
-use crate::model::id::{Key, PartitionId, Place};
+use crate::model::id::{Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::Record;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -109,7 +110,7 @@ pub struct Checked {
     pub bytes: u64,
     /// The storage keys of the damaged records. These records stay on disk, but are not served.
     pub damaged: Vec<Bytes>,
-    /// Whether the stored digests disagreed with the records. A mismatch means that the disk has lost or changed data,
-    /// even if `damaged` is empty.
-    pub differed: bool,
+    /// The keyspaces whose digests disagreed with their records. A mismatch means that the disk has lost or changed
+    /// data, even if `damaged` is empty.
+    pub differing: BTreeSet<KeyspaceId>,
 }

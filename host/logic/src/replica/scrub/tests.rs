@@ -94,7 +94,8 @@ fn a_damaged_record_is_reported_refused_and_restored_from_other_owners() {
     let place = key("key 42").place(PARTITION_BITS);
     let found = scrub_all(&disk);
     let engine_key = Bytes::from(key("key 42").engine_key(PARTITION_BITS));
-    let named = Checked { damaged: vec![engine_key.clone()], differed: true, ..found[0].1.clone() };
+    let named =
+        Checked { damaged: vec![engine_key.clone()], differing: [key("").keyspace].into(), ..found[0].1.clone() };
     assert_eq!(found, [(place, named)]);
     assert_eq!(kept_digests(&disk, place.partition), recomputed_digests(&disk, place.partition));
     let find = || find(disk.ports(&FakeResolver::Work), &key("key 42"), Want::Record);
@@ -142,7 +143,7 @@ fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
     let found = scrub_all(&disk);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].0, place);
-    assert!(found[0].1.differed && found[0].1.damaged.is_empty());
+    assert!(!found[0].1.differing.is_empty() && found[0].1.damaged.is_empty());
     assert_ne!(
         kept_digests(&disk, place.partition),
         kept_digests(&intact, place.partition),
@@ -164,7 +165,7 @@ fn a_check_that_fails_on_a_full_disk_changes_nothing() {
     let check = || work(disk.ports(&FakeResolver::Work), &ScrubWork::Check { partition, bucket });
     assert_eq!(check(), ScrubOutcome::Failed);
     disk.fail(None);
-    assert!(matches!(check(), ScrubOutcome::Checked(checked) if checked.damaged.len() == 1 && checked.differed));
+    assert!(matches!(check(), ScrubOutcome::Checked(it) if it.damaged.len() == 1 && it.differing.len() == 1));
 }
 
 #[test]
@@ -246,5 +247,5 @@ fn the_deleted_records_of_a_dropped_keyspace_are_no_damage() {
     disk.digests(|digests| digests.set_keyspaces([]));
     let gone = Change::Delete { table: Table::Records, key: key("key 7").engine_key(PARTITION_BITS).into() };
     disk.apply(alloc::vec![gone], Durability::Os).unwrap();
-    assert!(scrub_all(&disk).iter().all(|(_, checked)| !checked.differed));
+    assert!(scrub_all(&disk).iter().all(|(_, checked)| checked.differing.is_empty()));
 }

@@ -105,7 +105,7 @@ impl AdminService {
     fn mark_committed(&self, plan: &mut ChangePlan) {
         plan.asked = Some(self.committed_state().requested_changes);
         for LostData { keyspace, partitions, .. } in &plan.lost {
-            tracing::warn!(keyspace, partitions, "partitions are lost, because all their owners are declared dead");
+            tracing::warn!(keyspace, partitions, "partitions are lost, because too many owners are declared dead");
         }
     }
 
@@ -220,15 +220,15 @@ impl AdminService {
     }
 }
 
-/// Refuses a change that gives up the last copies of partitions. The operator confirms that with the plan's epoch.
+/// Refuses a change that may give up the last copies of writes. The operator confirms that with the plan's epoch.
 fn check_loses_nothing(plan: &ChangePlan) -> Result<(), Fault> {
     if plan.lost.is_empty() {
         return Ok(());
     }
     let describe = |lost: &LostData| format!("{} partitions of keyspace {:?}", lost.partitions, lost.keyspace);
     Err(Fault::invalid(format!(
-        "this would give up the last copies of {}. Nothing was changed; start their owners if you can. To accept the \
-         loss, repeat the command with --planned-in {}",
+        "this may give up the last copies of writes in {}. Nothing was changed; start their owners if you can. To \
+         accept the loss, repeat the command with --planned-in {}",
         Vec::from_iter(plan.lost.iter().map(describe)).join(" and "),
         plan.epoch
     )))

@@ -2,7 +2,7 @@
 
 use super::{Action, Scrubber};
 use crate::cluster::{Entry, RebuildChange};
-use crate::model::id::{Key, NodeId};
+use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::node::shared::context::NodeContext;
@@ -107,6 +107,20 @@ impl Scrubber {
         }
     }
 
+    /// Proposes a loss if the owners with `damaged` records cause one that the cluster has not recorded yet.
+    pub(super) fn report_if_lost(
+        cx: &mut NodeContext<'_>,
+        (keyspace, partition): (KeyspaceId, PartitionId),
+        damaged: &[NodeId],
+    ) -> bool {
+        let is_lost = cx.view.state.needs_loss_for((keyspace, partition), damaged);
+        if is_lost {
+            let change = RebuildChange::LostRecord { node: cx.view.me, keyspace, partition };
+            cx.out.push(Effect::Propose { entry: Entry::Rebuild { change } });
+        }
+        is_lost
+    }
+
     fn fetch_later(&mut self, cx: &NodeContext<'_>, key: Key) {
         self.add_damaged(key, cx.now.mono_us + cx.view.limits.hint_retry_ms * 1_000);
     }
@@ -153,10 +167,7 @@ impl Scrubber {
             self.give_up_fetch(cx, tag);
             return None;
         }
-        let keyspace = fetch.key.keyspace;
-        if cx.view.state.needs_loss_for((keyspace, partition), &fetch.damaged) {
-            let change = RebuildChange::LostRecord { node: cx.view.me, keyspace, partition };
-            cx.out.push(Effect::Propose { entry: Entry::Rebuild { change } });
+        if Self::report_if_lost(cx, (fetch.key.keyspace, partition), &fetch.damaged) {
             self.give_up_fetch(cx, tag);
             return None;
         }

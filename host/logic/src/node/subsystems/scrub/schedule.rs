@@ -16,6 +16,8 @@ enum Task {
     GiveUpFetch(Tag),
     /// Fetch the first queued damaged record from the other owners.
     StartFetch,
+    /// Report the altered records that too few other owners have.
+    ReportAltered,
     /// Compare a partition with its other owners, because the local records may be corrupt.
     Compare(PartitionId),
     /// Run anti-entropy on the partition of a record that was repaired after corruption. This fetches the writes that
@@ -48,7 +50,8 @@ impl Scrubber {
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
         let save = self.must_save.then_some(Due { at: 0, task: Task::Save });
         let read = self.next_read(limits);
-        late.chain(fetch).chain(compare).chain(compare_restored).chain(trust).chain(save).chain(read)
+        let altered = self.altered.first().map(|_| Due { at: self.report_altered_at, task: Task::ReportAltered });
+        late.chain(fetch).chain(altered).chain(compare).chain(compare_restored).chain(trust).chain(save).chain(read)
     }
 
     /// The scrubber's next disk read. Buckets that looked damaged come first, then scrubs that an operator requested,
@@ -101,6 +104,12 @@ impl Scrubber {
                 None
             }
             Task::StartFetch => self.start_fetch(cx),
+            Task::ReportAltered => {
+                let me = [cx.view.me];
+                self.altered.retain(|place| Self::report_if_lost(cx, *place, &me));
+                self.report_altered_at = cx.now.mono_us + cx.view.limits.hint_retry_ms * 1_000;
+                None
+            }
             Task::Compare(partition) => {
                 self.compare(cx, partition);
                 let owners = self.distrusted.get(&partition)?.owners_left.clone();

@@ -350,6 +350,24 @@ fn a_comparison_that_started_before_corruption_was_found_does_not_count() {
 }
 
 #[test]
+fn a_vanished_record_is_a_loss_only_if_a_write_quorum_may_lack_it() {
+    let losses = [false, true].map(|is_n1_dead| {
+        let mut cluster = equal(&limits());
+        cluster.state.level = LEVEL;
+        if is_n1_dead {
+            cluster.state.members.get_mut(&NodeId(1)).unwrap().state = MemberState::Dead;
+        }
+        cluster.publish_state();
+        let key = key("key 7").engine_key(PARTITION_BITS).into();
+        cluster.disk(2).apply(vec![Change::Delete { table: Table::Records, key }], Durability::Sync).unwrap();
+        scrub(&mut cluster, 2);
+        cluster.advance(1_000);
+        cluster.state.losses.open.values().map(|loss| loss.partitions.len()).sum::<usize>()
+    });
+    assert_eq!(losses, [0, 1]);
+}
+
+#[test]
 fn lost_records_are_restored_when_the_other_owners_are_reachable() {
     let mut cluster = equal(&limits());
     for i in 0..20 {

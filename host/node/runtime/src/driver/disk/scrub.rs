@@ -15,7 +15,7 @@ pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &Scrub
                      it. Check this disk"
                 );
             }
-            if checked.differed && checked.damaged.is_empty() {
+            if !checked.differing.is_empty() && checked.damaged.is_empty() {
                 tracing::error!(
                     partition = partition.0,
                     bucket,
