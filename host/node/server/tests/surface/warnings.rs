@@ -93,7 +93,7 @@ async fn from_start_to_stop(seen: &mut Seen) {
 async fn of_the_cluster(seen: &mut Seen) {
     let node = FakeNode::start().await;
     *node.log.leader.lock().unwrap() = None;
-    let (partition, error) = (PartitionId(1), Some(MoveError::Unreachable(NodeId(3))));
+    let (partition, error) = (PartitionId(1), Some(MoveError::Unreachable(NodeId(2))));
     let (way, phase) = (MoveDirection::In, Phase::Waiting);
     edit_view(&node, |view| {
         (view.peers[0].linked, view.ahead_ms) = (false, 120_000);

@@ -41,7 +41,10 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     waits.extend(handle.epoch_log.status().voters.into_iter().filter_map(|voter| of_voter(state, voter)));
     waits.extend(super::disk::rebuilds::progress(state));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
-    let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
+    // A move keeps its last error until its next attempt.
+    let is_linked = |node| view.peers.iter().any(|peer| peer.node == node && peer.alive && peer.linked);
+    let is_current = |error: &MoveError| !matches!(error, MoveError::Unreachable(node) if is_linked(*node));
+    let stuck = stuck.filter_map(|one| one.error.filter(is_current).map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
         let way = match one.way {
             MoveDirection::In => "has not been fetched by this node",
