@@ -65,6 +65,7 @@ need_lane_tools() {
     deploy)
       need_package_tools; need_podman; need_python
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
+      need_programs certutil:libnss3-tools openssl
       unpack_servers haproxy prometheus
       ;;
     kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_namespace_tools; need_programs openssl; } ;;

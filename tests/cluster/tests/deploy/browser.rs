@@ -2,6 +2,7 @@
 //! stay in the build directory.
 
 use super::{beside, lacks, repository};
+use crate::security;
 use mks_client::Retry;
 use mks_client::v1::backup_client::BackupClient;
 use mks_client::v1::{BeginRestoreRequest, KeyspaceDefinition};
@@ -40,6 +41,18 @@ fn a_foreign_page_neither_reads_nor_writes_a_loopback_node() {
     let cluster = Cluster::configured(1, "");
     let (script, site) = (repository("tests/cluster/python/foreign_page.py"), beside(&cluster, 8080).to_string());
     let output = run_slow(python, &[script.to_str().unwrap(), &site, &cluster.node(1).http_address().to_string()]);
+    assert_eq!(output.status, 0, "{}", output.stderr);
+}
+
+#[test]
+fn a_browser_with_a_client_certificate_needs_no_login() {
+    let test = "a_browser_with_a_client_certificate";
+    let Some(python) = python_for(test).filter(|_| !lacks(test, &["certutil", "openssl"])) else { return };
+    let mut cluster = security::initialized(1);
+    security::start(&mut cluster);
+    let (script, certs) = (repository("tests/cluster/python/certificate_login.py"), cluster.path("secure/admin"));
+    let url = format!("https://{}", cluster.node(1).http_address());
+    let output = run_slow(python, &[script.to_str().unwrap(), &url, certs.to_str().unwrap(), "admin"]);
     assert_eq!(output.status, 0, "{}", output.stderr);
 }
 

@@ -2,6 +2,7 @@
 
 mod by_hand;
 mod files;
+mod guards;
 mod last_copies;
 
 use crate::scrub::{KEYS, held};

@@ -117,6 +117,20 @@ fn assert_backups_work(cluster: &Cluster, old: &Path, stage: usize) {
     assert!(done(&mks_binary(), &["export", "--backup", &name, "--key", &key]).contains(&key));
 }
 
+/// Asserts that the command line of the release backs up all keyspaces of the upgraded cluster.
+async fn assert_release_backs_up(cluster: &Cluster, old: &Path) {
+    crate::inspectors::wait_latest_level(cluster).await;
+    let (repository, addresses) = (cluster.path("by-the-release").display().to_string(), cluster.addresses());
+    // From level 9 on, these deletes leave other records than before.
+    for keyspace in ["hits", "tags"] {
+        assert_eq!(mks_at(&addresses, &["del", "stages", "--keyspace", keyspace]).status, 0);
+    }
+    let created = run_slow(old, &["--addr", &addresses, "backup", "create", "all", "--to", &repository, "--plain"]);
+    assert_eq!(created.status, 0, "{created:?}");
+    let verified = run_slow(mks_binary(), &["backup", "verify", "all", "--deep", "--from", &repository, "--plain"]);
+    assert_eq!(verified.status, 0, "{verified:?}");
+}
+
 async fn restart(cluster: &mut Cluster, id: u64) {
     assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     cluster.node_mut(id).set_binary(None);
@@ -184,6 +198,7 @@ async fn assert_upgrades(order: [u64; 3]) {
     );
     report.assert_unaffected(&clients[1]).await;
     history.assert_converged(&cluster, &clients).await;
+    assert_release_backs_up(&cluster, &old).await;
 
     // Restart all nodes, to check that the new binary reads the formats that it has written since the upgrade.
     cluster.nodes().for_each(|node| assert!(node.terminate().success()));
