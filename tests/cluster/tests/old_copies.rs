@@ -1,6 +1,6 @@
 //! A process that runs on an old copy of a data directory is refused, and the true directory is not.
 
-use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, copy_directory, definition, mks_json};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, copy_directory, definition, mks_at, mks_json};
 use std::fs;
 
 const EXPELLED: Option<i32> = Some(7);
@@ -105,6 +105,20 @@ async fn a_snapshot_waits_for_mark_keepers_that_hang() {
     cluster.node(1).signal("CONT");
     assert_expelled(cluster.node_mut(3));
     assert!(!cluster.node(3).log()[before..].contains("the node has started"), "{}", cluster.node(3).log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_wait_for_a_hung_mark_keeper_that_was_declared_dead_while_it_was_off() {
+    let mut cluster = Cluster::of(5);
+    cluster.wait_back(5).await;
+    cluster.node_mut(5).kill();
+    cluster.node(4).signal("STOP");
+    cluster.wait_down(4, &[1, 2, 3]).await;
+    let address = cluster.node(1).client_address().to_string();
+    let is_declared = async |_: &Cluster| mks_at(&address, &["node", "leave", "4", "--dead"]).status == 0;
+    cluster.eventually("node 4 is declared dead", is_declared).await;
+    cluster.node_mut(5).start();
+    cluster.node_mut(5).wait_ready();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,14 +4,18 @@ pub(crate) mod access;
 pub(crate) mod new_log;
 pub(crate) mod restore;
 
+use super::codec::{decode, encode};
 use super::identity::Identity;
 use super::options::{Options, StartError};
-use super::wire::{Status, WireError, request_status};
+use super::storage::AppliedState;
+use super::wire::{Fetch, Kind, Status, WireError, request_status};
 use futures_util::future::join_all;
 use mks_logic::cluster::{KEEPER_WAIT_MS, State};
+use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 const ANSWER_WAIT: Duration = Duration::from_millis(KEEPER_WAIT_MS);
@@ -21,6 +25,9 @@ const SLOW_FROM: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
+
+/// A member and its address.
+type Peer<'a> = (NodeId, &'a str);
 
 /// The result of a status request to a seed address.
 enum SeedStatus {
@@ -87,13 +94,13 @@ pub(super) async fn check_return(options: &Options, identity: &Identity, state: 
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
-    let is_keeper = |address: &String| {
-        let mut others = state.members.iter().filter(|(node, _)| **node != options.node && state.has_living(**node));
-        !options.accept_old_copy && others.any(|(_, member)| member.addresses.peer == *address)
-    };
+    let living = state.members.iter().filter(|(node, _)| **node != options.node && state.has_living(**node));
+    let keepers = Vec::from_iter(living.map(|(node, member)| (*node, member.addresses.peer.as_str())));
     let ask = async |address: String| {
-        let seed =
-            if is_keeper(&address) { query_keeper(options, &address).await } else { query(options, &address).await };
+        let seed = match keepers.iter().find(|(_, peer)| *peer == address && !options.accept_old_copy) {
+            Some(keeper) => query_keeper(options, ours, *keeper, &keepers).await,
+            None => query(options, &address).await,
+        };
         (address, seed)
     };
     let answers = join_all(addresses.into_iter().map(ask)).await;
@@ -129,8 +136,11 @@ async fn query_all(options: &Options, addresses: &[String]) -> Vec<(String, Seed
 }
 
 /// Asks a mark keeper for as long as its process is there and only slow. It may be the only one that knows an old copy.
-async fn query_keeper(options: &Options, address: &str) -> SeedStatus {
+///
+/// The state of this node may be old, so the other `keepers` are asked in turn whether that one is still a member.
+async fn query_keeper(options: &Options, log: u128, (node, address): Peer<'_>, keepers: &[Peer<'_>]) -> SeedStatus {
     let (mut reported, mut was_slow) = (Instant::now(), false);
+    let mut others = keepers.iter().filter(|(other, _)| *other != node).cycle();
     loop {
         let began = Instant::now();
         let seed = query(options, address).await;
@@ -141,6 +151,13 @@ async fn query_keeper(options: &Options, address: &str) -> SeedStatus {
         if !is_slow || is_decided || !options.wire.is_listening(address).await {
             return seed;
         }
+        let is_given_up = |state: &State, node| state.is_declared_dead(node) || state.removed.contains_key(&node);
+        if let Some(other) = others.next()
+            && let Some(state) = state_of(options, log, *other).await
+            && (is_given_up(&state, node) || is_given_up(&state, options.node))
+        {
+            return seed;
+        }
         if reported.elapsed() >= REPORT_EVERY {
             reported = Instant::now();
             warn!(
@@ -149,6 +166,13 @@ async fn query_keeper(options: &Options, address: &str) -> SeedStatus {
             );
         }
     }
+}
+
+/// The latest state of another member. That one is named as the reader, because it refuses a removed node.
+async fn state_of(options: &Options, log: u128, (node, address): Peer<'_>) -> Option<Arc<State>> {
+    let body = encode("control message", &Fetch { cluster: log, to: node, message: node }).ok()?;
+    let answer = timeout(ANSWER_WAIT, options.wire.call(address, Kind::Fetch, body, ANSWER_WAIT)).await.ok()?.ok()?;
+    Some(AppliedState::decode(&decode::<Option<Vec<u8>>>("control answer", &answer).ok()??).ok()?.state)
 }
 
 async fn query(options: &Options, address: &str) -> SeedStatus {
