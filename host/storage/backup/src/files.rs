@@ -157,7 +157,8 @@ impl Files {
         self.retry(|| self.store.flush()).await
     }
 
-    /// Reads an object, and runs `then` with its checked content on a thread that may block.
+    /// Reads an object, and runs `then` with its checked content on a thread that may block. A damaged file gets a note,
+    /// so that the next backup does not reuse it.
     pub(crate) async fn read_object<T: Send + 'static>(
         &self,
         object: Object,
@@ -166,9 +167,16 @@ impl Files {
         let path = object.id.path();
         let bytes = object.bytes as usize;
         let codec = self.codec.clone();
-        let file = self.get(&path, file_bytes_max(bytes)).await?;
-        let file = file.ok_or_else(|| Error::damaged(&path, "it is missing"))?;
-        blocking(move || then(codec.decode_object(object.id, file, bytes)?)).await
+        let read = match self.get(&path, file_bytes_max(bytes)).await {
+            Ok(Some(file)) => blocking(move || codec.decode_object(object.id, file, bytes).map(then)).await,
+            Ok(None) => return Err(Error::damaged(&path, "it is missing")),
+            Err(error) => Err(error),
+        };
+        if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::Damaged) {
+            // A caller that may only read gets the same error.
+            drop(self.store.put(&object.id.note_path(), Bytes::new()).await);
+        }
+        read?
     }
 
     /// Reads a manifest or a part.

@@ -23,6 +23,16 @@ async fn ten_checks_of_a_tenth_find_damage_in_any_object_and_the_next_backup_rep
 }
 
 #[tokio::test]
+async fn the_next_backup_replaces_an_object_that_a_restore_could_not_read() {
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 300));
+    let piece = cluster.back_up(&repository, "a").await.unwrap().manifest.keyspaces[0].pieces().next().unwrap();
+    repository.files.put(&piece.object.id.path(), vec![0; piece.object.stored_bytes as usize].into()).await.unwrap();
+    assert!(repository.records(&piece).await.is_err());
+    assert_eq!(cluster.back_up(&repository, "b").await.unwrap().progress.objects_sent, 1);
+    cluster.assert_is_in(&repository, "b").await;
+}
+
+#[tokio::test]
 async fn damage_of_an_older_backup_is_reported_until_that_backup_is_deleted() {
     let (repository, cluster) = (in_memory(), Cluster::new(1, 10));
     let old = cluster.back_up(&repository, "old").await.unwrap().manifest;

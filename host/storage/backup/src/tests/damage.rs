@@ -54,11 +54,12 @@ async fn damage_is_named_with_all_that_it_affects_and_the_next_backup_repairs_it
     edit(&pieces[1].object, |file| file.truncate(9));
     std::fs::remove_file(folder.path().join(pieces[2].object.id.path())).unwrap();
     edit(&manifest.plugins[0].object, |file| file[30] ^= 1);
-    assert!(failure(repository.records(&pieces[0]).await, ErrorKind::Damaged).contains("of keyspace \"orders\""));
-    assert!(failure(repository.plugin(&manifest.plugins[0]).await, ErrorKind::Damaged).contains("merge@1.0.0"));
-
     let read_only = |_, step: &str| step.starts_with("put").then_some(Failing::Before(ErrorKind::Denied));
-    let shallow = Stepped::failing(&repository, read_only).verify("b", false, |_, _| ()).await.unwrap().damage;
+    let reader = Stepped::failing(&repository, read_only);
+    assert!(failure(reader.records(&pieces[0]).await, ErrorKind::Damaged).contains("of keyspace \"orders\""));
+    assert!(failure(reader.plugin(&manifest.plugins[0]).await, ErrorKind::Damaged).contains("merge@1.0.0"));
+
+    let shallow = reader.verify("b", false, |_, _| ()).await.unwrap().damage;
     assert_eq!(shallow.iter().map(|it| it.object).collect::<Vec<_>>(), [pieces[1].object.id, pieces[2].object.id]);
     assert!(shallow[1].to_string().contains("it is missing") && shallow[0].to_string().contains("Remove the file"));
     let mut last = (0, 0);
