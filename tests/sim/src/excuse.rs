@@ -19,10 +19,11 @@ pub enum Excuse {
     CutEnds,
     LostReceipts,
     NoKeeper,
+    LateId,
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
-const EXCUSES: [(Excuse, &str, &str); 14] = [
+const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::Unacknowledged, "unacknowledged", "After a timeout, the write may take effect later, or never."),
     (Excuse::Sloppy, "sloppy", "may miss a sloppy write until hinted handoff has delivered it"),
     (Excuse::Unsynced, "unsynced", "may be lost if a machine that counted towards W loses power"),
@@ -37,6 +38,7 @@ const EXCUSES: [(Excuse, &str, &str); 14] = [
     (Excuse::CutEnds, "end of a cut", "may wait for the other region at the moment when a network partition ends"),
     (Excuse::LostReceipts, "lost receipts", "If a node has left the cluster since the first attempt"),
     (Excuse::NoKeeper, "no mark keeper", "a recent copy is not detected"),
+    (Excuse::LateId, "late id", "counts as a retry if its key is older than the restart of most replicas"),
 ];
 
 impl Excuse {

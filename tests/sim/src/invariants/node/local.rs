@@ -5,20 +5,31 @@ use crate::invariants::{Invariant, Verdict};
 use crate::plan::MS;
 use crate::sim_state::{Phase, SimState};
 use mks_logic::cluster::KEEPER_WAIT_MS;
+use mks_logic::coordinator::retry::made_ms;
 use mks_logic::model::id::{NodeId, RegionId};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::reach::Reach;
 use std::collections::BTreeMap;
 
 /// A request may fail for this long after a process of its region has ended or begun.
 const RESTART_US: u64 = 400 * MS;
+/// An owner may grant a request id this long before its time.
+const GRANTED_US: u64 = 1_000 * MS;
 
 #[derive(Debug, Default)]
 pub(crate) struct LocalService {
     /// The process of each machine, and when that last changed.
     processes: BTreeMap<NodeId, (Option<u128>, u64)>,
-    /// When each request began, and whether it writes a causal keyspace.
-    began_us: BTreeMap<Ticket, (u64, bool)>,
+    running: BTreeMap<Ticket, Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    began_us: u64,
+    is_causal_write: bool,
+    /// Whether the client's clock is so slow that the request id is older than a process of the region.
+    precedes_restart: bool,
 }
 
 impl LocalService {
@@ -29,6 +40,12 @@ impl LocalService {
         let waits = |id: &NodeId| !is_admitted(id) && !has_run(*id, KEEPER_WAIT_MS * MS + RESTART_US);
         sim.plan.machines_in(region).all(|id| has_run(id, RESTART_US))
             && sim.plan.machines_in(region).filter(waits).count() <= 1
+    }
+
+    /// Whether a late request id of this time may have been granted by an earlier process of the region.
+    fn may_have_forgotten(&self, sim: &SimState, region: RegionId, made_us: u64) -> bool {
+        let is_restarted = |id| self.processes.get(&id).is_some_and(|(_, since_us)| made_us < since_us + GRANTED_US);
+        made_us + GRANTED_US < sim.now_us && sim.plan.machines_in(region).any(is_restarted)
     }
 }
 
@@ -48,7 +65,7 @@ impl Invariant for LocalService {
         }
         // A write that runs while a cut ends asks the other region whether its retry was applied there.
         if matches!(input, Input::Link { peer, up: true } if sim.plan.region_of(*peer) != sim.plan.region_of(node)) {
-            self.began_us.retain(|_, (_, is_causal_write)| !sim.excuses(Excuse::CutEnds, *is_causal_write));
+            self.running.retain(|_, request| !sim.excuses(Excuse::CutEnds, request.is_causal_write));
         }
         let Input::Client { ticket, request } = input else { return Ok(()) };
         let region = sim.plan.region_of(node);
@@ -58,7 +75,10 @@ impl Invariant for LocalService {
         // The region must be fit at both ends of the request, because an admission may come after its owners' refusals.
         if is_local && is_patient && is_plain && self.is_fit(sim, region, sim.now_us) {
             let is_causal = sim.plan.workload.is_causal() || sim.plan.workload.is_typed();
-            self.began_us.insert(*ticket, (sim.now_us, is_causal && !request.operation.reads()));
+            let made_us = request.request_id.and_then(made_ms).map(|ms| ms.saturating_sub(sim.plan.start_ms) * MS);
+            let precedes_restart = made_us.is_some_and(|made_us| self.may_have_forgotten(sim, region, made_us));
+            let is_causal_write = is_causal && !request.operation.reads();
+            self.running.insert(*ticket, Running { began_us: sim.now_us, is_causal_write, precedes_restart });
         }
         Ok(())
     }
@@ -67,7 +87,10 @@ impl Invariant for LocalService {
         let Some(regions) = &sim.plan.regions else { return Ok(()) };
         for effect in effects {
             let Effect::Reply { ticket, reply } = effect else { continue };
-            let Some((began_us, _)) = self.began_us.remove(ticket) else { continue };
+            let Some(Running { began_us, precedes_restart, .. }) = self.running.remove(ticket) else { continue };
+            if sim.excuses(Excuse::LateId, precedes_restart && *reply == Err(OpError::Overtaken)) {
+                continue;
+            }
             sim.count_checks(1);
             let took_us = sim.now_us - began_us;
             if (reply.is_err() || took_us > 2 * regions.delay_us)

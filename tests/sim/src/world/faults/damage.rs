@@ -58,11 +58,14 @@ impl World {
                 machine.damage.keys.clear();
             }
         }
-        let others = || self.sim.machines.iter().filter(|other| other.id != id && other.is_rebuilding(state));
-        if !self.sim.plan.loses_copies && others().any(|other| !is_partial || !other.damage.keys.is_disjoint(&keys)) {
+        let others = self.sim.machines.iter().filter(|other| other.id != id && other.is_rebuilding(state));
+        let lost_elsewhere = Vec::from_iter(others.map(|other| other.damage.keys.clone()));
+        let spared = if self.sim.plan.loses_copies { &[][..] } else { &lost_elsewhere };
+        let takes_second_copy =
+            |keys: &BTreeSet<Bytes>| spared.iter().any(|lost| !is_partial || !lost.is_disjoint(keys));
+        if takes_second_copy(&keys) {
             return;
         }
-        self.sim.has_damaged_two |= others().next().is_some();
         self.crash(id, false, lasts);
         let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);
@@ -86,11 +89,15 @@ impl World {
         // A record between two damaged ones may be lost with them.
         let is_lost = |key: &&Bytes| machine.disk.record(key) != new.record(key);
         let keys = &keys | &all.iter().filter(is_lost).cloned().collect();
+        if takes_second_copy(&keys) {
+            return;
+        }
         machine.disk.replace_by_salvage(&new, &keys);
         machine.unsynced.clear();
         machine.damage.keys.extend(keys);
         machine.damage.boot_id = None;
         machine.damage.salvage = Some(salvage.clone());
+        self.sim.has_damaged_two |= !lost_elsewhere.is_empty();
         self.note(|| format!("{id} has a new store: {salvage:?}"));
     }
 
