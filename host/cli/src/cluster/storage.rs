@@ -52,7 +52,17 @@ pub(crate) enum OfflineCommand {
     ///
     /// Then start the node. It fetches the rest from the other owners, if there are any. Use it for a single node, or
     /// if `mks node rebuild` finds no leader.
-    Rebuild(DataDirArgs),
+    Rebuild(RebuildArgs),
+}
+
+/// `mks storage rebuild`
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RebuildArgs {
+    #[command(flatten)]
+    place: DataDirArgs,
+    /// Most voters will never return: let the node start for `mks recover`, even if its file `vote` is lost
+    #[arg(long)]
+    lost_majority: bool,
 }
 
 /// The options that locate a stopped node's data.
@@ -88,7 +98,7 @@ pub(crate) fn run_offline(command: &OfflineCommand, output: &Output) -> Result<(
         OfflineCommand::Migrate(args) => migrate(args, output),
         OfflineCommand::Verify(place) => verify(place, false, output),
         OfflineCommand::Promote(place) => verify(place, true, output),
-        OfflineCommand::Rebuild(place) => rebuild(place, output),
+        OfflineCommand::Rebuild(args) => rebuild(args, output),
     }
 }
 
@@ -122,7 +132,7 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     })
 }
 
-fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
+fn rebuild(RebuildArgs { place, lost_majority }: &RebuildArgs, output: &Output) -> Result<(), Failure> {
     let config = place.load("", None, &[])?;
     ensure_on_disk(&config)?;
     let _lock = mks_server::lock(&config.node.data_dir)?;
@@ -133,7 +143,7 @@ fn rebuild(place: &DataDirArgs, output: &Output) -> Result<(), Failure> {
         check_from(&adapters.stack(&options), found).context(hint)?;
     }
     let had_order = order::read(&options.directory).is_some();
-    mks_server::order_by_hand(&config, &options)?;
+    mks_server::order_by_hand(&config, &options, *lost_majority)?;
     let bar = progress("copying", None);
     let copied = mks_store::rebuild::copy(&options, &adapters, &mut |entries| {
         bar.set_position(entries);

@@ -29,7 +29,7 @@ pub use interface::{Behind, EpochLog, Fence, LogStatus, ProposeError, RecoveryRe
 pub use options::{Options, StartError, Timing};
 pub use raft_log::RaftLog;
 pub use seeds::access::lacks_access_control;
-pub use seeds::restore::is_rebuild_requested;
+pub use seeds::restore::{assume_vote, is_rebuild_requested};
 pub use storage::forget_vote;
 pub use tasks::contact::OPENRAFT_DIRECTIVES;
 pub use wire::{Kind, ServeError, Wire, WireError};

@@ -63,8 +63,10 @@ impl RaftLog {
         if level > supported {
             return Err(StartError::OldRelease { level, supported });
         }
-        let identity = Identity::open(options.store.as_ref(), options.node)?;
-        let identity = new_log::install(options.store.as_ref(), identity)?;
+        let stored = Identity::open(options.store.as_ref(), options.node)?;
+        let identity = new_log::install(options.store.as_ref(), stored.clone())?;
+        // A recovery gives up the lost entries of the old log.
+        let lost_up_to = if identity.cluster == stored.cluster { lost_up_to } else { None };
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();

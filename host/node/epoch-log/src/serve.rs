@@ -101,6 +101,10 @@ impl SharedLog {
                 recovery::begin(self, first).await.map_err(stopped)?;
                 None
             }
+            RecoveryCall::Lacks(envelope) => {
+                self.check_envelope(envelope)?;
+                return recovery::lacks(self).await.map_err(stopped)?.as_ref().map(answer).transpose();
+            }
             RecoveryCall::Follow { log, node, directory } => {
                 Some(self.machine.latest()).filter(|latest| waits_for(&latest.state, log, node, directory))
             }

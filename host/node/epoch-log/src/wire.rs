@@ -221,6 +221,9 @@ pub(super) enum RecoveryCall {
     Begin(Envelope<Vec<u8>>),
     /// Asks for the state of a later log that waits for the caller, which still follows `log`.
     Follow { log: u128, node: NodeId, directory: u128 },
+    /// Asks what the recipient's store lacks, if its rebuild waits for the log. The response encodes that scope instead
+    /// of a state. Known from level 9 on.
+    Lacks(Envelope<()>),
 }
 
 /// Whether a node that has lost its epoch log may take part in Raft again.

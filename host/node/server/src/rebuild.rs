@@ -60,14 +60,19 @@ enum Held {
 
 /// Orders the rebuild of a stopped node's store. The caller holds the lock of the data directory.
 ///
+/// With `has_lost_majority`, the node starts without a leader of the epoch log even if it has lost its vote.
+///
 /// # Errors
 /// If the cluster's level or the free space allows no rebuild, or the order can't be written.
-pub fn order_by_hand(config: &Config, store: &Options) -> anyhow::Result<()> {
+pub fn order_by_hand(config: &Config, store: &Options, has_lost_majority: bool) -> anyhow::Result<()> {
     let directory = &store.directory;
     let state = mks_epoch_log::stored_state(&config.node.data_dir);
     state.as_deref().map_or(Ok(()), State::check_can_rebuild)?;
     if directory.exists() {
         check_space(store)?;
+    }
+    if has_lost_majority {
+        mks_epoch_log::assume_vote(&config.node.data_dir)?;
     }
     let order = Order::by_hand(state.as_deref(), config.node.id, order::read(directory).as_ref());
     let written = history::record(&config.node.data_dir, &order).and_then(|()| order::write(&order, directory));

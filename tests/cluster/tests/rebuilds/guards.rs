@@ -97,3 +97,32 @@ async fn a_damaged_store_without_the_files_of_its_member_needs_a_person() {
     assert_eq!(ordered.status, 0, "{ordered:?}");
     assert_fails_closed(cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_without_its_vote_is_recovered_by_a_plan_that_shows_its_damage() {
+    let mut cluster = with_two_copies().await;
+    remove(cluster.node(2), &["store/live/floor", "vote"]);
+    let config = cluster.node(2).config_path().display().to_string();
+    let ordered = mks_slow(&["storage", "rebuild", "--lost-majority", "--config", &config]);
+    assert_eq!(ordered.status, 0, "{ordered:?}");
+    cluster.node_mut(2).start();
+    let address = cluster.node(2).client_address().to_string();
+    let plan = || mks_at(&address, &["recover", "--plan"]);
+    cluster.eventually("the survivor has a plan", async |_| plan().status == 0).await;
+    assert!(plan().text().contains("ALL DATA"), "{:?}", plan());
+    let recovered = mks_slow(&["--addr", &address, "recover", "--yes"]);
+    assert_eq!(recovered.status, 0, "{recovered:?}");
+    let has_key = async |_: &Cluster| mks_at(&address, &["get", KEY, "--r", "1"]).text().trim() == VALUE;
+    cluster.eventually("the survivor serves what it had", has_key).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_prepared_for_a_recovery_heals_if_the_majority_returns() {
+    let cluster = with_two_copies().await;
+    cut_journal(cluster.node(2));
+    remove(cluster.node(2), &["vote"]);
+    let config = cluster.node(2).config_path().display().to_string();
+    let ordered = mks_slow(&["storage", "rebuild", "--lost-majority", "--config", &config]);
+    assert_eq!(ordered.status, 0, "{ordered:?}");
+    assert_fails_closed(cluster).await;
+}

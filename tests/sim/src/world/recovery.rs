@@ -4,7 +4,7 @@ use super::World;
 use super::event::Event;
 use crate::mutation::Mutation;
 use crate::plan::MS;
-use mks_logic::cluster::{LEVEL, State, Survivor, Survivors};
+use mks_logic::cluster::{LEVEL, Survivor, Survivors};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
@@ -27,18 +27,17 @@ impl World {
 
     /// Loses the majority once in a run, after a part of the load.
     pub(super) fn lose_majority(&mut self, node: NodeId, number: u64) {
-        let answer = |id| (id, Survivor { last: self.sim.machine(id).applied, hears_leader: false, level: LEVEL });
+        let answer =
+            |id| (id, Survivor { last: self.sim.machine(id).applied, hears_leader: false, level: LEVEL, lacks: None });
         let survivors = Survivors(self.choose_survivors(node, number).into_iter().map(answer).collect());
-        let latest = survivors.ahead_of(0).map(|id| Arc::clone(&self.sim.machine(id).state));
+        let latest = survivors.ahead_of(0, &BTreeSet::new()).map(|id| Arc::clone(&self.sim.machine(id).state));
         let is_due = self.sim.log.recovery.is_none() && self.clients.sent > self.sim.plan.operations / 4;
         if !is_due {
             return;
         }
         let Some(base) = latest else { return };
         let clock = Hlc::from_ms(self.sim.plan.start_ms + self.sim.now_us / MS + self.sim.plan.skew_ms);
-        // The simulated log has no voters, so the lost members stand for them.
-        let Ok(Some(entry)) = survivors.recovery(&base, &[survivors.silent(&base)], 2, clock) else { return };
-        let mut state = State::clone(&base);
+        let (mut state, entry) = survivors.recovery(&base, 2, clock);
         if state.apply(&entry).is_err() {
             return;
         }

@@ -92,17 +92,16 @@ impl State {
         }
     }
 
-    /// Whether the death of `died` has left too few complete owners to overlap with each write quorum. That is the rule
-    /// of rebuilds and scrub. A region that keeps enough is no loss, and neither are quorums that never overlapped.
+    /// Whether the death of `died` [is a loss](Self::is_loss) in all regions. An operator who gives up the owners in
+    /// one region must be able to go on in another.
     fn loses_write_quorum(&self, partition: PartitionId, replication: Replication, died: &[NodeId]) -> bool {
         let is_cut = self.change.as_ref().is_some_and(|change| change.is_cut(partition));
         let serving = |tables| if is_cut { Tables::after_change(tables) } else { tables };
         let all = || self.all_tables(partition, replication).map(serving);
-        let is_short = |one: Tables<'_>| one.now.r + one.now.w > one.now.n && self.has_lost_quorum(one, partition);
         self.level >= LOST_RECORDS_LEVEL
             && !self.generation.merging.contains_key(&partition)
             && all().any(|one| one.old.iter().any(|owner| died.contains(owner)))
-            && all().all(is_short)
+            && all().all(|one| self.is_loss(one, partition, &[]))
     }
 
     /// A partition is lost without any owner, or with a write quorum. A linearizable one is lost without a majority,

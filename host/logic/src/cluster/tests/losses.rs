@@ -57,10 +57,14 @@ fn a_second_death_loses_nothing_once_new_owners_have_fetched_the_partitions() {
 }
 
 #[test]
-fn quorums_that_never_overlapped_lose_a_partition_only_with_its_last_owner() {
+fn a_cache_has_a_loss_only_without_any_complete_owner() {
     let mut state = five();
-    apply(&mut state, &[create("cache", 3, 1, 1), leave(1, true), leave(2, true)]);
-    assert_eq!(lost(&state, state.keyspace("cache").unwrap().0), []);
+    apply(&mut state, &[create("cache", 3, 1, 1)]);
+    let (cache, partition) = (state.keyspace("cache").unwrap().0, owned_by(&state, 3, &[1, 2])[0]);
+    let owners = state.owners(partition, 3).to_vec();
+    assert_eq!([2, 3].map(|damaged| state.needs_loss_for((cache, partition), &owners[..damaged])), [false, true]);
+    apply(&mut state, &[leave(1, true), leave(2, true)]);
+    assert_eq!(lost(&state, cache), []);
 }
 
 #[test]

@@ -5,14 +5,18 @@
 use crate::codec::{decode, encode};
 use crate::identity::{Identity, member_file};
 use crate::options::{Options, StartError};
-use crate::storage::{Acknowledged, AppliedState, LogCopy, LogId, Vote};
+use crate::storage::{Acknowledged, AppliedState, LogCopy, LogId, Vote, forget_vote};
 use crate::wire::{Kind, PROBE_WAIT, Permit, RebuildCall, Wire};
+use anyhow::Context as _;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_logic::cluster::{OwnBound, State, WithoutLeader};
 use mks_logic::model::id::NodeId;
+use mks_os::clock::wall_ms;
+use openraft::CommittedLeaderId;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -83,6 +87,25 @@ fn without_leader(node: NodeId, copy: LogCopy, acknowledged: Option<Acknowledged
     Some((LogCopy { applied: known, entries: Vec::new() }, acknowledged))
 }
 
+/// Lets a stopped node that has lost its file with the vote start without a leader, so that it can be recovered.
+///
+/// # Errors
+/// If the data directory does not have the cluster state, or can't be written.
+pub fn assume_vote(directory: &Path) -> anyhow::Result<()> {
+    let (Identity { node, .. }, known) = member_file::read(directory).context(
+        "the files `member` and `member.copy` are lost, so this node can't be a survivor. Nothing was changed; recover \
+         the other nodes, or restore a backup",
+    )?;
+    if Acknowledged::read(directory).is_none() {
+        let applied = known.applied.unwrap_or_default();
+        let (term, index) = OwnBound::assumed(applied.leader_id.term, applied.index, wall_ms());
+        let last_log = Some(LogId::new(CommittedLeaderId::new(term, node.0), index));
+        let assumed = Acknowledged { vote: Vote::new(term, node.0), last_log };
+        forget_vote(directory).and_then(|()| assumed.write(directory, &[])).context("can't write the file `vote`")?;
+    }
+    Ok(())
+}
+
 /// Asks until a node of `cluster` gives a permit.
 async fn ask_leader(
     options: &Options,
@@ -117,7 +140,10 @@ async fn ask_leader(
         };
         if reported.elapsed() >= REPORT_EVERY {
             reported = Instant::now();
-            info!("this node has lost its epoch log, and waits for a majority of the other voters: {why}");
+            info!(
+                "this node has lost its epoch log, and waits for a majority of the other voters: {why}. If they will \
+                 never return, stop it, and run `mks storage rebuild --lost-majority` before `mks recover`"
+            );
         }
         answers.push(ask(address, PAUSE));
     }

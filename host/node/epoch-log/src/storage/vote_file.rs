@@ -38,7 +38,7 @@ impl Acknowledged {
         Self { vote, last_log: self.last_log.max(other.last_log) }
     }
 
-    fn write(self, directory: &Path, entries: &[RaftEntry]) -> io::Result<()> {
+    pub(crate) fn write(self, directory: &Path, entries: &[RaftEntry]) -> io::Result<()> {
         let mut content = encode("vote", &self).map_err(io::Error::other)?;
         content.resize(FIRST_BYTES - CHECKSUM_BYTES, 0);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(directory.join(FILE))?;

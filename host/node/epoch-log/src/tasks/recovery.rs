@@ -3,6 +3,7 @@
 //! The survivor with the lowest id begins, and only once. The others notice that, and follow it.
 
 use super::catch_up::members_after;
+use crate::codec::decode;
 use crate::identity::random_id;
 use crate::interface::{Fence, RecoveryRequest, Survey};
 use crate::seeds::new_log::{self, STATE_WAIT};
@@ -12,9 +13,10 @@ use crate::wire::{Envelope, Kind, PROBE_WAIT, RecoveryCall, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{LEVEL, Obstacle, State, Survivor, Survivors};
+use mks_logic::cluster::{LEVEL, LOST_RECORDS_LEVEL, Obstacle, RebuildScope, State, Survivor, Survivors};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
+use mks_logic::salvage::Salvage;
 use mks_os::clock::wall_ms;
 use openraft::{BasicNode, CommittedLeaderId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,6 +76,11 @@ pub(crate) async fn last_state(core: &SharedLog) -> Result<AppliedState, StoreEr
     Ok(if adopted.applied > own.applied { adopted } else { own })
 }
 
+/// What the store of this node lacks, if the epoch log has not recorded its rebuild yet.
+pub(crate) async fn lacks(core: &SharedLog) -> Result<Option<RebuildScope>, StoreError> {
+    Ok(blocking(&core.options.store, |store| Salvage::read(store)).await?.map(|salvage| salvage.scope))
+}
+
 fn later(why: impl std::fmt::Display) -> Fault {
     Fault::new(Reason::Busy, format!("{why}. Nothing was changed; try again"))
 }
@@ -92,7 +99,13 @@ async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(No
     let view = probed.as_ref().and_then(|probed| probed.view);
     let last = probed.and_then(|probed| probed.raft.last_log_id).max(view.and_then(|view| view.applied));
     let hears_leader = view.is_some_and(|view| view.has_leader);
-    Ok(Some((node, Survivor { last, hears_leader, level: process.release.level })))
+    let level = process.release.level;
+    let mut lacks = None;
+    if level >= LOST_RECORDS_LEVEL && !hears_leader {
+        let bytes = call(core, known, node, RecoveryCall::Lacks(envelope(core, node, ()))).await?;
+        lacks = bytes.map(|bytes| decode("control answer", &bytes)).transpose().map_err(later)?;
+    }
+    Ok(Some((node, Survivor { last, hears_leader, level, lacks })))
 }
 
 async fn call(core: &SharedLog, known: &State, to: NodeId, call: RecoveryCall) -> Result<Option<Vec<u8>>, Fault> {
@@ -109,7 +122,7 @@ fn envelope<T>(core: &SharedLog, to: NodeId, message: T) -> Envelope<T> {
 async fn find_survivors(core: &SharedLog) -> Result<(AppliedState, Survivors<Last>), Fault> {
     let me = core.options.node;
     let mut latest = last_state(core).await.map_err(later)?;
-    let (mut asked, mut survivors) = (BTreeSet::from([me]), Survivors(BTreeMap::new()));
+    let (mut asked, mut read, mut survivors) = (BTreeSet::from([me]), BTreeSet::new(), Survivors(BTreeMap::new()));
     // A later state may have further members.
     loop {
         let known = Arc::clone(&latest.state);
@@ -117,15 +130,16 @@ async fn find_survivors(core: &SharedLog) -> Result<(AppliedState, Survivors<Las
         for answer in join_all(new.map(|node| ask(core, &known, *node))).await {
             survivors.0.extend(answer?);
         }
-        let Some(node) = survivors.ahead_of(latest.applied) else { break };
+        let Some(node) = survivors.ahead_of(latest.applied, &read) else { break };
         let bytes = call(core, &known, node, RecoveryCall::LastState(envelope(core, node, ()))).await?;
         let fetched = AppliedState::decode(&bytes.unwrap_or_default()).map_err(later)?;
-        survivors.0.entry(node).and_modify(|one| one.last = None);
+        read.insert(node);
         if fetched.applied > latest.applied {
             latest = fetched;
         }
     }
-    survivors.0.insert(me, Survivor { last: latest.applied, hears_leader: core.leader().is_some(), level: LEVEL });
+    let (last, lacks) = (latest.applied.max(core.lost_up_to), lacks(core).await.map_err(later)?);
+    survivors.0.insert(me, Survivor { last, hears_leader: core.leader().is_some(), level: LEVEL, lacks });
     Ok((latest, survivors))
 }
 
@@ -146,15 +160,15 @@ pub(crate) async fn recover(
     let (latest, survivors) = find_survivors(core).await?;
     let state = Arc::clone(&latest.state);
     let silent = survivors.silent(&state);
-    let entry = match survivors.recovery(&state, &voter_sets(&latest.membership), random_id().map_err(later)?, clock) {
-        Ok(Some(entry)) => entry,
-        Ok(None) => return Ok(Survey { state, silent, recovered: None }),
+    match survivors.need_recovery(&voter_sets(&latest.membership), latest.applied) {
+        Ok(true) => {}
+        Ok(false) => return Ok(Survey { state, silent, recovered: None }),
         Err(old @ Obstacle::OldRelease(_)) => {
             return Err(Fault::invalid(format!("{old}. Nothing was changed; upgrade it")));
         }
         Err(obstacle @ Obstacle::HearsLeader(_)) => return Err(later(obstacle)),
-    };
-    let mut recovered = State::clone(&state);
+    }
+    let (mut recovered, entry) = survivors.recovery(&state, random_id().map_err(later)?, clock);
     let applied =
         tokio::task::spawn_blocking(move || recovered.apply(&entry.signed(who, wall_ms())).map(|_| recovered));
     let recovered = Arc::new(applied.await.map_err(later)??);

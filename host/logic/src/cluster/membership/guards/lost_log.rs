@@ -8,7 +8,7 @@ use crate::model::id::NodeId;
 use alloc::collections::BTreeSet;
 use alloc::format;
 
-/// How many entries the only voter assumes to be lost, if its file with the vote is lost too.
+/// How many entries a member without a leader assumes to be lost, if its file with the vote is lost too.
 const LOST_ENTRIES_MAX: u64 = 1_000;
 
 /// What the file with the vote says about the entries that a member has acknowledged.
@@ -34,6 +34,13 @@ pub enum WithoutLeader {
 }
 
 impl OwnBound {
+    /// A term and an index above all that a member can have acknowledged, for a survivor whose bound is unknown. It then
+    /// elects no leader of the old log, and can take part in a recovery. Terms rise far more slowly than `now_ms`.
+    #[must_use]
+    pub fn assumed(term: u64, applied: u64, now_ms: u64) -> (u64, u64) {
+        (now_ms.max(term + LOST_ENTRIES_MAX), applied + LOST_ENTRIES_MAX)
+    }
+
     /// `applied` is the index of the state that the member has beside its store.
     #[must_use]
     pub const fn without_leader(self, applied: u64, is_only_voter: bool) -> WithoutLeader {

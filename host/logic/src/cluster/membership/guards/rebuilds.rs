@@ -4,7 +4,7 @@
 //! [`RebuildChange::Begin`], and fetches it as in a move. `docs/design/rebuilds.md` explains why no write is missed.
 
 use crate::cluster::membership::tables::Tables;
-use crate::cluster::{Applied, LOST_RECORDS_LEVEL, REBUILD_LEVEL, Refusal, State};
+use crate::cluster::{Applied, Copies, LOST_RECORDS_LEVEL, REBUILD_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -150,12 +150,19 @@ impl State {
 
     /// Whether a write quorum of these tables may have forgotten a write.
     pub(in crate::cluster) fn has_lost_quorum(&self, tables: Tables<'_>, partition: PartitionId) -> bool {
-        self.has_lost_quorum_with(tables, partition, &[])
+        self.count_incomplete(tables, partition, &[]) >= usize::from(tables.now.w)
     }
 
-    fn has_lost_quorum_with(&self, tables: Tables<'_>, partition: PartitionId, damaged: &[NodeId]) -> bool {
-        let may_have_forgotten = |owner: &&NodeId| damaged.contains(owner) || !self.is_complete(**owner, partition);
-        tables.old.iter().filter(may_have_forgotten).count() >= usize::from(tables.now.w)
+    /// The rule for the losses of rebuilds, scrub and deaths: W owners are dead, in doubt or `damaged`. A cache keeps
+    /// a write on one disk and need not read it from there, so it has a loss only without any complete owner.
+    pub(in crate::cluster) fn is_loss(&self, tables: Tables<'_>, partition: PartitionId, damaged: &[NodeId]) -> bool {
+        let Copies { n, r, w } = tables.now;
+        let is_cache = w == 1 && r < n && self.level >= LOST_RECORDS_LEVEL;
+        self.count_incomplete(tables, partition, damaged) >= if is_cache { tables.old.len() } else { w.into() }
+    }
+
+    fn count_incomplete(&self, tables: Tables<'_>, partition: PartitionId, damaged: &[NodeId]) -> usize {
+        tables.old.iter().filter(|owner| damaged.contains(owner) || !self.is_complete(**owner, partition)).count()
     }
 
     /// Whether the cluster must record a loss before a record is restored whose copies on these owners are `damaged`.
@@ -164,7 +171,7 @@ impl State {
         let is_hit = |tables: &Tables<'_>| tables.old.iter().any(|owner| damaged.contains(owner));
         let has_lost = |replication| {
             let mut tables = self.all_tables(partition, replication).filter(is_hit);
-            tables.any(|tables| self.has_lost_quorum_with(tables, partition, damaged))
+            tables.any(|tables| self.is_loss(tables, partition, damaged))
         };
         self.level >= LOST_RECORDS_LEVEL && !self.losses.include(place) && self.replication(id).is_some_and(has_lost)
     }
@@ -246,6 +253,12 @@ impl State {
         if admitted != boot_id {
             return Err(Refusal::Superseded { node });
         }
+        self.put_in_doubt(node, boot_id, scope, at_ms);
+        Ok(())
+    }
+
+    /// Records that the store of `node` lacks what `scope` says, as the rebuild `id`.
+    pub(in crate::cluster) fn put_in_doubt(&mut self, node: NodeId, id: u128, scope: &RebuildScope, at_ms: u64) {
         let is_partial = matches!(scope, RebuildScope::Partitions(_));
         // Owners also serve the previous epoch. No quorum with an answer of the damaged store may complete from now on.
         self.epoch.0 += 2;
@@ -259,14 +272,12 @@ impl State {
         let widest = self.widest();
         let waits: BTreeSet<_> = self.partitions().filter(|p| is_lost(p) && self.holds(node, *p, widest)).collect();
         let receipts_lost_ms = if is_partial { last.map_or(0, |last| last.receipts_lost_ms) } else { at_ms.max(1) };
-        let rebuild =
-            Rebuild { id: boot_id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
+        let rebuild = Rebuild { id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
         self.generation.merging.retain(|partition, _| !rebuild.waits.contains(partition));
         self.rebuilds.latest.insert(node, rebuild);
         self.rebuilds.requested.remove(&node);
         self.rebuilds.turns.remove(&node);
         self.gc.forget_confirmations(node);
-        Ok(())
     }
 
     fn record_rebuilt(&mut self, node: NodeId, id: u128, partitions: &[PartitionId]) -> Result<(), Refusal> {
@@ -292,7 +303,7 @@ impl State {
     fn losses_of(&self, node: NodeId, partition: PartitionId) -> Vec<((KeyspaceId, PartitionId), NodeId)> {
         let mut lost = Vec::new();
         for (id, replication) in self.keyspaces.keys().filter_map(|id| Some((*id, self.replication(*id)?))) {
-            let is_short = |tables: &Tables<'_>| tables.old.contains(&node) && self.has_lost_quorum(*tables, partition);
+            let is_short = |tables: &Tables<'_>| tables.old.contains(&node) && self.is_loss(*tables, partition, &[]);
             let owners = self.all_tables(partition, replication).filter(is_short).flat_map(|tables| tables.old);
             lost.extend(
                 owners.filter(|owner| self.rebuilds.doubts(**owner, partition)).map(|owner| ((id, partition), *owner)),

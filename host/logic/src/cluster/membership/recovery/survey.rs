@@ -1,18 +1,20 @@
 //! Decides from the answers of the members whether a recovery may begin, and from whose log.
 
 use super::Recovery;
-use crate::cluster::{Entry, RECOVERY_LEVEL, State};
+use crate::cluster::{Entry, RECOVERY_LEVEL, RebuildScope, State};
 use crate::model::id::NodeId;
 use crate::model::time::Hlc;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// What a member has answered. `P` is a position in the epoch log.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Survivor<P> {
-    /// The last entry that it has, committed or not.
+    /// The last entry that it has, committed or not, or that it has lost. It votes for no shorter log.
     pub last: P,
     pub hears_leader: bool,
     pub level: u32,
+    /// What its new store lacks, if no log has recorded its rebuild yet.
+    pub lacks: Option<RebuildScope>,
 }
 
 /// Why no recovery may begin, although no majority of the voters has answered.
@@ -29,11 +31,12 @@ pub enum Obstacle {
 pub struct Survivors<P>(pub BTreeMap<NodeId, Survivor<P>>);
 
 impl<P: Copy + Ord> Survivors<P> {
-    /// The survivor with the longest log, if that goes beyond `known`. Its last entries may be committed.
+    /// Whose log to read next: the longest one that is not `read` and goes beyond `known`. Its last entries may be
+    /// committed.
     #[must_use]
-    pub fn ahead_of(&self, known: P) -> Option<NodeId> {
+    pub fn ahead_of(&self, known: P, read: &BTreeSet<NodeId>) -> Option<NodeId> {
         let ahead = self.0.iter().filter(|(_, one)| one.last > known && one.level >= RECOVERY_LEVEL);
-        ahead.max_by_key(|(_, one)| one.last).map(|(node, _)| *node)
+        ahead.filter(|(node, _)| !read.contains(node)).max_by_key(|(_, one)| one.last).map(|(node, _)| *node)
     }
 
     /// The living members that a recovery gives up.
@@ -48,29 +51,30 @@ impl<P: Copy + Ord> Survivors<P> {
         self.living(state).next()
     }
 
-    /// The entry that begins the new `log` after `state`. `None` if the old log can still commit: that needs a majority
-    /// of each set of `voters`, of which there are two while they change.
+    /// Whether the old log can no longer commit. That needs a majority of each set of `voters`, of which there are two
+    /// while they change. A voter counts only if it would elect the `longest` log of any survivor.
     ///
     /// # Errors
-    /// If a survivor could not follow the new log, or might still follow the old one.
-    pub fn recovery(
-        &self,
-        state: &State,
-        voters: &[BTreeSet<NodeId>],
-        log: u128,
-        clock: Hlc,
-    ) -> Result<Option<Entry>, Obstacle> {
-        let answers = |voter: &&NodeId| self.0.contains_key(voter);
-        if voters.iter().all(|voters| 2 * voters.iter().filter(answers).count() > voters.len()) {
-            return Ok(None);
+    /// If so, but a survivor could not follow a new log, or might still follow the old one.
+    pub fn need_recovery(&self, voters: &[BTreeSet<NodeId>], longest: P) -> Result<bool, Obstacle> {
+        let elects = |voter: &&NodeId| self.0.get(voter).is_some_and(|one| one.last <= longest);
+        if voters.iter().all(|voters| 2 * voters.iter().filter(elects).count() > voters.len()) {
+            return Ok(false);
         }
         if let Some((node, _)) = self.0.iter().find(|(_, one)| one.level < RECOVERY_LEVEL) {
             return Err(Obstacle::OldRelease(*node));
         }
-        if let Some((node, _)) = self.0.iter().find(|(_, one)| one.hears_leader) {
-            return Err(Obstacle::HearsLeader(*node));
+        self.0.iter().find(|(_, one)| one.hears_leader).map_or(Ok(true), |(node, _)| Err(Obstacle::HearsLeader(*node)))
+    }
+
+    /// The entry that begins the new `log`, and the state to apply it to: `latest` with the rebuilds that it lacks.
+    #[must_use]
+    pub fn recovery(&self, latest: &State, log: u128, clock: Hlc) -> (State, Entry) {
+        let (mut state, survivors) = (latest.clone(), BTreeSet::from_iter(self.living(latest)));
+        for (node, scope) in survivors.iter().filter_map(|node| Some((*node, self.0[node].lacks.as_ref()?))) {
+            state.put_in_doubt(node, log, scope, clock.ms());
         }
-        Ok(Some(Entry::Recover { recovery: Recovery { log, survivors: self.living(state).collect(), clock } }))
+        (state, Entry::Recover { recovery: Recovery { log, survivors, clock } })
     }
 
     fn living(&self, state: &State) -> impl Iterator<Item = NodeId> {
@@ -86,7 +90,8 @@ mod tests {
 
     /// The members with these ids, each with the length of its log.
     fn survivors(logs: &[(u64, u64)]) -> Survivors<u64> {
-        let survivor = |&(node, last)| (NodeId(node), Survivor { last, hears_leader: false, level: LEVEL });
+        let survivor =
+            |&(node, last)| (NodeId(node), Survivor { last, hears_leader: false, level: LEVEL, lacks: None });
         Survivors(logs.iter().map(survivor).collect())
     }
 
@@ -94,33 +99,46 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn recovery(survivors: &Survivors<u64>, voters: &[BTreeSet<NodeId>]) -> Result<Option<Entry>, Obstacle> {
-        survivors.recovery(&formed(5, (3, 2, 2)), voters, 9, Hlc(7))
+    #[test]
+    fn a_recovery_is_needed_only_if_some_set_of_voters_lacks_its_majority() {
+        let two = survivors(&[(1, 5), (2, 4)]);
+        assert_eq!(two.need_recovery(&[ids(&[1, 2, 3])], 5), Ok(false));
+        assert_eq!(two.need_recovery(&[ids(&[1, 2, 3, 4])], 5), Ok(true));
+        assert_eq!(two.need_recovery(&[ids(&[1, 2, 3]), ids(&[1, 4, 5])], 5), Ok(true));
     }
 
     #[test]
-    fn a_recovery_begins_only_if_some_set_of_voters_lacks_its_majority() {
-        let two = survivors(&[(1, 5), (2, 5)]);
-        let entry = Entry::Recover { recovery: Recovery { log: 9, survivors: ids(&[1, 2]), clock: Hlc(7) } };
-        assert_eq!(recovery(&two, &[ids(&[1, 2, 3])]), Ok(None));
-        assert_eq!(recovery(&two, &[ids(&[1, 2, 3, 4])]), Ok(Some(entry.clone())));
-        assert_eq!(recovery(&two, &[ids(&[1, 2, 3]), ids(&[1, 4, 5])]), Ok(Some(entry)));
+    fn a_voter_that_has_lost_an_entry_which_no_survivor_has_makes_no_majority() {
+        assert_eq!(survivors(&[(1, 5), (2, 6)]).need_recovery(&[ids(&[1, 2, 3])], 5), Ok(true));
     }
 
     #[test]
     fn no_recovery_begins_beside_a_leader_or_an_old_release() {
         let voters = [ids(&[1, 2, 3, 4, 5])];
         let mut two = survivors(&[(1, 5), (2, 5)]);
-        two.0.insert(NodeId(2), Survivor { last: 5, hears_leader: true, level: LEVEL });
-        assert_eq!(recovery(&two, &voters), Err(Obstacle::HearsLeader(NodeId(2))));
-        two.0.insert(NodeId(2), Survivor { last: 5, hears_leader: false, level: RECOVERY_LEVEL - 1 });
-        assert_eq!(recovery(&two, &voters), Err(Obstacle::OldRelease(NodeId(2))));
+        two.0.get_mut(&NodeId(2)).unwrap().hears_leader = true;
+        assert_eq!(two.need_recovery(&voters, 5), Err(Obstacle::HearsLeader(NodeId(2))));
+        two.0.get_mut(&NodeId(2)).unwrap().level = RECOVERY_LEVEL - 1;
+        assert_eq!(two.need_recovery(&voters, 5), Err(Obstacle::OldRelease(NodeId(2))));
     }
 
     #[test]
-    fn the_longest_log_is_the_base() {
+    fn the_longest_log_is_read_first_and_only_once() {
         let three = survivors(&[(1, 5), (2, 8), (3, 6)]);
-        assert_eq!([5, 8].map(|known| three.ahead_of(known)), [Some(NodeId(2)), None]);
+        assert_eq!([5, 8].map(|known| three.ahead_of(known, &ids(&[]))), [Some(NodeId(2)), None]);
+        assert_eq!(three.ahead_of(5, &ids(&[2])), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn a_recovery_from_a_rebuilt_store_alone_has_a_loss() {
+        let has_loss = [None, Some(RebuildScope::Everything)].map(|lacks| {
+            let mut one = survivors(&[(1, 5)]);
+            one.0.get_mut(&NodeId(1)).unwrap().lacks = lacks;
+            let (mut state, entry) = one.recovery(&State { level: LEVEL, ..formed(3, (3, 2, 2)) }, 9, Hlc(7));
+            state.apply(&entry).unwrap();
+            !state.losses.open.is_empty()
+        });
+        assert_eq!(has_loss, [false, true]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 pub(super) mod copies;
 
 use mks_format::warning::{Code, Warning};
-use mks_logic::cluster::{Keyspace, Loss, State};
+use mks_logic::cluster::{Copies, Keyspace, Loss, State};
 use mks_logic::model::id::NodeId;
 
 pub(super) fn warnings(state: &State) -> impl Iterator<Item = Warning> {
@@ -21,10 +21,14 @@ fn lost(state: &State, keyspace: &Keyspace, Loss { partitions, nodes, .. }: &Los
             )
         }
     };
-    let requests = if keyspace.is_linearizable() { "requests" } else { "quorum reads and operations" };
+    let requests = match keyspace.copies() {
+        _ if keyspace.is_linearizable() => "requests fail in those partitions",
+        Copies { n, r, w } if r + w <= n => "requests still succeed, because R + W is at most N",
+        _ => "quorum reads and operations fail in those partitions",
+    };
     let text = format!(
         "keyspace {name:?} may have lost acknowledged writes and deletes in {} of {} partitions: {cause}. Backups leave \
-         the keyspace out, and {requests} fail in those partitions",
+         the keyspace out, and {requests}",
         partitions.len(),
         state.partitions().count()
     );
