@@ -157,8 +157,8 @@ impl Files {
         self.retry(|| self.store.flush()).await
     }
 
-    /// Reads an object, and runs `then` with its checked content on a thread that may block. A damaged file gets a note,
-    /// so that the next backup does not reuse it.
+    /// Reads an object, and runs `then` with its checked content on a thread that may block. A damaged file gets a
+    /// note, so that the next backup does not reuse it.
     pub(crate) async fn read_object<T: Send + 'static>(
         &self,
         object: Object,

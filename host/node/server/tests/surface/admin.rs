@@ -550,6 +550,7 @@ async fn a_partition_that_does_not_move_names_the_node_it_waits_for() {
         Moving { partition: PartitionId(9), phase: Phase::Comparing(NodeId(2)), error: None, ..stuck.clone() };
     let mut view = (**node.handle.view.load()).clone();
     view.moves = vec![stuck, compared];
+    view.peers.iter_mut().for_each(|peer| (peer.alive, peer.linked) = (true, true));
     node.handle.view.store(Arc::new(view.clone()));
     let waits = node.admin().await.moves(MovesRequest {}).await.unwrap().into_inner().waits;
     assert!(!warned(&waits, "partition 7"), "the link is up again: {waits:?}");

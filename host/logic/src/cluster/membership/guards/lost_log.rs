@@ -34,8 +34,8 @@ pub enum WithoutLeader {
 }
 
 impl OwnBound {
-    /// A term and an index above all that a member can have acknowledged, for a survivor whose bound is unknown. It then
-    /// elects no leader of the old log, and can take part in a recovery. Terms rise far more slowly than `now_ms`.
+    /// A term and an index above all that a member can have acknowledged, for a survivor whose bound is unknown. It
+    /// then elects no leader of the old log, and can take part in a recovery. Terms rise far more slowly than `now_ms`.
     #[must_use]
     pub fn assumed(term: u64, applied: u64, now_ms: u64) -> (u64, u64) {
         (now_ms.max(term + LOST_ENTRIES_MAX), applied + LOST_ENTRIES_MAX)
