@@ -130,6 +130,9 @@ def an_account_is_managed_and_a_watch_ends_with_its_token():
     revoke = {"response": [lambda _: call("revoke_token", made.token_id, client=ada)]}
     assert "event: error" in call("watch", "default", key="text", client=connect(made.token, event_hooks=revoke))
     call("change_password", client=ada, body=models.ChangePasswordBody("the old one", "the new one"))
+    ada = connect(call("login", body=models.LoginBody("ada", "the new one")).token)
+    call("logout", client=ada)
+    call("account", client=ada, status=401)
 
 
 def the_node_describes_itself():
