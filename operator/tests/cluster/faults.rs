@@ -67,7 +67,7 @@ async fn three_nodes_run_without_the_operator_and_come_back_together() {
     let writer = Writer::start(&store, OUTAGE);
     writer.await_progress(&store).await;
     assert!(store.curl("store", "/get?key=0").contains("TLS_REQUIRED") && store.mks("whoami").contains("admin"));
-    store.kubectl("delete pods --all");
+    store.delete_pods().await;
     writer.await_progress(&store).await;
     writer.check().await;
 }

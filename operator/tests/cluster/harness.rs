@@ -98,6 +98,13 @@ impl Store {
         self.eventually("all pods are gone", async || self.pod_ids().await.is_empty()).await;
     }
 
+    /// Deletes all pods, and waits until they are gone. kubectl can wait for ever if a pod returns under its name.
+    pub(crate) async fn delete_pods(&self) {
+        let old = self.pod_ids().await;
+        self.kubectl("delete pods --all --wait=false");
+        self.eventually("the old pods are gone", async || self.pod_ids().await.is_disjoint(&old)).await;
+    }
+
     /// `minAvailable` of the disruption budget.
     pub(crate) fn min_available(&self) -> String {
         self.kubectl("get pdb store -o jsonpath='{.spec.minAvailable}'")

@@ -75,7 +75,7 @@ async fn data_survives_the_deletion_of_all_pods_and_of_the_resource() {
     let cluster = store.reaches("Available").await.cluster;
     let writer = Writer::start(&store, OUTAGE);
     writer.await_progress(&store).await;
-    store.kubectl("delete pods --all");
+    store.delete_pods().await;
     writer.await_progress(&store).await;
 
     let key = store.kubectl(r"get secret store-key -o jsonpath='{.data.cluster\.key}' | base64 -d");
