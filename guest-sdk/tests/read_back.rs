@@ -34,7 +34,7 @@ impl DataType for Flags {
     }
     /// With these samples only updates can reach the bad state, and no merge.
     fn sample(seed: u64) -> Option<Vec<u8>> {
-        Some(vec![if seed % 2 == 0 { 1 } else { 3 }])
+        Some(vec![if seed.is_multiple_of(2) { 1 } else { 3 }])
     }
 }
 

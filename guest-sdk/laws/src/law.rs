@@ -47,7 +47,7 @@ pub enum Rigor {
 
 impl Rigor {
     pub(crate) fn is_json(self, seed: u64) -> bool {
-        self == Self::Full && seed % 3 == 0
+        self == Self::Full && seed.is_multiple_of(3)
     }
 }
 

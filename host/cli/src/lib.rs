@@ -226,7 +226,6 @@ pub fn command_tree() -> clap::Command {
 }
 
 /// Parses the command line, runs the command, and returns the exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word.to_str().is_some_and(Helper::has_subcommand)) {
         return report(run_helper(Helper::parse()), &Output::new(false));

@@ -1,5 +1,7 @@
 //! What operations do to a document, alone and beside concurrent ones.
 
+#![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
+
 use mks_guest_sdk::Random;
 use mks_guest_sdk::data_type::{Context, DataType, Documents, Removals, State, Trimming, decode, encode};
 use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_and_removals};

@@ -79,7 +79,7 @@ impl DataType for Set {
         self.merges.set(self.merges.get() + 1);
         let reversed = || self.union(states).into_iter().rev().collect();
         Ok(Ok(match self.bug {
-            Some(Bug::ShufflesAlways) if self.merges.get() % 2 == 0 => reversed(),
+            Some(Bug::ShufflesAlways) if self.merges.get().is_multiple_of(2) => reversed(),
             Some(Bug::ShufflesWhenWarm) if life == Life::Warm => reversed(),
             Some(Bug::KeepsFirst) => states[0].to_vec(),
             Some(Bug::KeepsLast) => states[states.len() - 1].to_vec(),

@@ -32,13 +32,13 @@ type LogView = (bool, bool, Option<openraft::LogId<u64>>);
 
 /// The header size of a stored state: a format byte, followed by the feature level if that is 1 or higher.
 fn header_bytes(level: u32) -> usize {
-    1 + if level == 0 { 0 } else { postcard::to_stdvec(&level).unwrap().len() }
+    1 + if level == 0 { 0 } else { postcard::to_vec(&level).unwrap().len() }
 }
 
 fn assert_compatible<T: Serialize + DeserializeOwned>(old: &[u8]) {
     let (format, body) = old.split_first().expect("a format byte");
     let read: T = postcard::from_bytes(body).unwrap_or_else(|error| panic!("{error}: {old:?}"));
-    let now = postcard::to_extend(&read, vec![*format]).unwrap();
+    let now = postcard::to_vec(&(*format, &read)).unwrap();
     assert!(now.starts_with(old), "nodes of the release can't read it: it was {old:?}, it is {now:?}");
 }
 

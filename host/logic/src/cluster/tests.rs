@@ -34,8 +34,8 @@ fn bytes_of_level_7(state: &State) -> Vec<u8> {
     let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
     let of_level_8 = (erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers);
     let of_level_9 = (&state.copies_rules, &state.access_history, &state.ended_logins);
-    let later = postcard::to_allocvec(&(of_level_8, of_level_9)).unwrap();
-    postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
+    let later = postcard::to_vec(&(of_level_8, of_level_9)).unwrap();
+    postcard::to_vec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }
 
 fn addresses(node: u64) -> Addresses {
@@ -477,10 +477,10 @@ proptest! {
         let mut state = State::default();
         for entry in [found()].iter().chain(&entries) {
             let _ = state.apply(entry);
-            let bytes = postcard::to_allocvec(entry).unwrap();
+            let bytes = postcard::to_vec(entry).unwrap();
             prop_assert_eq!(&postcard::from_bytes::<Entry>(&bytes).unwrap(), entry);
         }
-        let bytes = postcard::to_allocvec(&state).unwrap();
+        let bytes = postcard::to_vec(&state).unwrap();
         prop_assert_eq!(postcard::from_bytes::<State>(&bytes).unwrap(), state);
     }
 }

@@ -363,7 +363,7 @@ impl ReadOp {
             owner.asked = Some(want);
             asks.push((owner.node, want));
         };
-        let held: SmallVec<[u64; 4]> = self.owners.iter().filter_map(OwnerProgress::record_digest).collect();
+        let held: SmallVec<u64, 4> = self.owners.iter().filter_map(OwnerProgress::record_digest).collect();
         if held.is_empty() {
             // No owner has sent the full record yet, so make sure that one is asked for it. When hedging, ask another
             // one too: an owner may answer digests quickly from its cache, yet be slow to read the record from disk.

@@ -254,8 +254,8 @@ pub type Contributions = BTreeMap<(KeyspaceId, u16, Epoch), u128>;
 pub fn contribution(key: u64, row: &Row) -> u128 {
     let mut bytes = [0; 57];
     let parts = [row.dot.node.0, row.dot.incarnation.0, row.dot.counter, row.written.0, row.epoch.0, row.digest];
-    for (at, part) in bytes.chunks_exact_mut(8).zip(parts.into_iter().chain([u64::from(row.size)])) {
-        at.copy_from_slice(&part.to_le_bytes());
+    for (at, part) in bytes.as_chunks_mut().0.iter_mut().zip(parts.into_iter().chain([u64::from(row.size)])) {
+        *at = part.to_le_bytes();
     }
     bytes[56] = u8::from(row.tombstone);
     let key = if row.superseded == 0 { key } else { xxh3_64_with_seed(&row.superseded.to_le_bytes(), key) };

@@ -56,7 +56,7 @@ impl Row {
 }
 
 /// The metadata of the versions of a record. A single version needs no allocation.
-pub type Rows = SmallVec<[Row; 1]>;
+pub type Rows = SmallVec<Row, 1>;
 
 /// The metadata of a record: everything except its values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -30,15 +30,18 @@ macro_rules! id {
 id!(
     /// Identifies a node: a process with a data directory. The operator chooses the id, and never reuses it for another
     /// directory.
-    NodeId(u64), "n"
+    NodeId(u64),
+    "n"
 );
 id!(
     /// Identifies a keyspace: a named set of keys with its own N, R, W, resolver, durability and TTL.
-    KeyspaceId(u32), "k"
+    KeyspaceId(u32),
+    "k"
 );
 id!(
     /// Identifies a region. The epoch log assigns the id, and never reuses it.
-    RegionId(u16), "r"
+    RegionId(u16),
+    "r"
 );
 impl RegionId {
     /// Stands for the region of a member that has none.
@@ -48,17 +51,20 @@ impl RegionId {
 }
 id!(
     /// Identifies a partition: one of the fixed ranges of the key hash (Dynamo's Q partitions).
-    PartitionId(u16), "p"
+    PartitionId(u16),
+    "p"
 );
 id!(
     /// The version number of the cluster's configuration. Each write is stamped with the epoch that its coordinator was
     /// in.
-    Epoch(u64), "e"
+    Epoch(u64),
+    "e"
 );
 id!(
     /// A node's boot number. The cluster grants a new one through Raft at each start of the node. Zero: not granted
     /// yet.
-    Incarnation(u64), "i"
+    Incarnation(u64),
+    "i"
 );
 
 impl Incarnation {

@@ -34,7 +34,7 @@ pub(crate) async fn catalog(handle: &Handle, with_users: bool) -> Result<Catalog
     state.check_backups()?;
     // Earlier releases ignore the bytes after the users.
     let users = (&state.access, &state.access_history);
-    let users = with_users.then(|| postcard::to_allocvec(&users).expect("users have only names and numbers"));
+    let users = with_users.then(|| postcard::to_vec(&users).expect("users have only names and numbers"));
     let keyspaces_in =
         |region| state.keyspaces.keys().filter(|id| has_copies_in(&state, **id, region)).map(|id| id.0).collect();
     let regions = state.regions.list.iter().map(|region| (region.name.clone(), keyspaces_in(region.id))).collect();

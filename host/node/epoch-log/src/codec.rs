@@ -34,7 +34,11 @@ type Encoded = Result<Vec<u8>, CodecError>;
 
 /// Encodes `value` after a format byte. `what` names the value in error messages.
 pub(super) fn encode<T: Serialize>(what: &'static str, value: &T) -> Encoded {
-    postcard::to_extend(value, vec![FORMAT]).map_err(|error| CodecError::Body { what, error: error.to_string() })
+    encode_as(FORMAT, what, value)
+}
+
+fn encode_as<T: Serialize>(format: u8, what: &'static str, value: &T) -> Encoded {
+    postcard::to_vec(&(format, value)).map_err(|error| CodecError::Body { what, error: error.to_string() })
 }
 
 /// Decodes a value that [`encode`] has encoded.
@@ -62,7 +66,7 @@ pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default
     what: &'static str,
     bytes: &[u8],
 ) -> Result<(T, N), CodecError> {
-    let failed = |error: postcard::Error| CodecError::Body { what, error: error.to_string() };
+    let failed = |error: postcard::DeserializerError<_, _>| CodecError::Body { what, error: error.to_string() };
     let (value, rest) = postcard::take_from_bytes(body(what, bytes)?).map_err(failed)?;
     let new = if rest.is_empty() { N::default() } else { postcard::from_bytes(rest).map_err(failed)? };
     Ok((value, new))
@@ -74,8 +78,7 @@ pub(super) fn encode_state<T: Serialize>(level: u32, value: &T) -> Encoded {
     if level == 0 {
         return encode("state", value);
     }
-    let bytes = postcard::to_extend(&(level, value), vec![FORMAT_WITH_LEVEL]);
-    bytes.map_err(|error| CodecError::Body { what: "state", error: error.to_string() })
+    encode_as(FORMAT_WITH_LEVEL, "state", &(level, value))
 }
 
 /// Decodes a cluster state that [`encode_state`] has encoded, in this release or in an earlier one.

@@ -155,7 +155,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, vec![FORMAT]).expect("numbers, lists and maps always encode").into()
+    postcard::to_vec(&(FORMAT, value)).expect("numbers, lists and maps always encode").into()
 }
 
 fn put(key: &'static str, value: &impl Serialize) -> Change {

@@ -190,6 +190,7 @@ impl Connection {
     ///
     /// openraft cancels and retries this call after one heartbeat interval, which is too short for large entries and
     /// long links. So the RPC runs in its own task, and a retry waits for that task instead of resending.
+    #[expect(clippy::result_large_err, reason = "the error is that of openraft")]
     async fn send(&mut self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<u64>, CallError> {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         // Entries make a heartbeat obsolete. But a heartbeat between two retries must not cancel the entries.

@@ -94,7 +94,7 @@ pub fn decode(salt: u128, span: &Span, scans: bool, token: &[u8]) -> Result<Byte
 pub fn encode_watch(salt: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
     QueryChecksum::of_watch(salt, polls)
-        .encode(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
+        .encode(&postcard::to_vec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
 /// Restores the positions of a watch from a resume token.

@@ -43,8 +43,8 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     resolve.push_source("extensions.wit", ENGINE_EXTENSIONS).expect("a contract");
     let package = resolve.push_source("contract.wit", contract).expect("a contract");
     let world = resolve.select_world(&[package], Some(world)).expect("a world");
-    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("a world's types");
-    let encoded = ComponentEncoder::default().validate(true).module(&module).and_then(|mut encoder| encoder.encode());
+    embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8, false).expect("a world's types");
+    let encoded = ComponentEncoder::default().validate(true).module(&module).and_then(ComponentEncoder::encode);
     encoded.unwrap_or_else(|error| panic!("{error:#}\n{text}"))
 }
 

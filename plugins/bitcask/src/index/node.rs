@@ -216,11 +216,11 @@ impl Node {
             branch.insert(0, &[], Rc::clone(root));
             branch.insert(1, &separator, upper);
             *root = Self::new(Content::Branch(branch), &root.charge.meter);
-        } else if let Content::Branch(Branch { children, .. }) = &node.content {
-            if let [only] = &children[..] {
-                node.charge.set(0);
-                *root = Rc::clone(&only.node);
-            }
+        } else if let Content::Branch(Branch { children, .. }) = &node.content
+            && let [only] = &children[..]
+        {
+            node.charge.set(0);
+            *root = Rc::clone(&only.node);
         }
         result
     }

@@ -1,5 +1,7 @@
 //! Tests the engine natively, on a directory in memory.
 
+#![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
+
 mod disk;
 mod node;
 mod checkpoints;

@@ -45,7 +45,7 @@ fn entries(mut state: State, body: &[u8]) {
         }
     }
     query(&state);
-    let bytes = postcard::to_stdvec(&state).expect("a state can be written");
+    let bytes = postcard::to_vec(&state).expect("a state can be written");
     assert_eq!(postcard::from_bytes::<State>(&bytes).as_ref(), Ok(&state));
 }
 
@@ -77,11 +77,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
         state.apply(entry).expect("the entries are good");
     }
     let bytes = |kind: u8, body: Vec<u8>| [vec![kind], body].concat();
-    let write = |entries: &[Entry]| postcard::to_stdvec(entries).expect("entries can be written");
+    let write = |entries: &[Entry]| postcard::to_vec(entries).expect("entries can be written");
     vec![
         bytes(0, write(&life)),
         bytes(1, write(&life[3..])),
-        bytes(2, postcard::to_stdvec(&state).expect("a state can be written")),
+        bytes(2, postcard::to_vec(&state).expect("a state can be written")),
         bytes(1, write(&growth())),
         bytes(1, write(&plugin())),
         bytes(1, write(&copies())),
@@ -173,7 +173,7 @@ const SIGNED_DEEP: usize = 20_000;
 /// Encodes one entry inside `depth` nested `Entry::Signed` wrappers.
 fn nested(depth: usize) -> Vec<u8> {
     let signed = Entry::Signed { who: String::new(), at_ms: 0, entry: Box::new(Entry::Advance) };
-    let bytes = postcard::to_stdvec(&[signed][..]).expect("an entry can be written");
+    let bytes = postcard::to_vec(&[signed][..]).expect("an entry can be written");
     let [count, signed @ .., inner] = &bytes[..] else { unreachable!("a count, an entry, and one within it") };
     [&[*count], &signed.repeat(depth)[..], &[*inner]].concat()
 }

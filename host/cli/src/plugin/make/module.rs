@@ -122,7 +122,7 @@ impl Module {
                 }
                 reactor.section(&exports);
             } else if let Some((id, range)) = payload.as_section() {
-                reactor.section(&RawSection { id, data: &self.bytes[range] });
+                reactor.section(&RawSection { id, data: &self.bytes[range.start as usize..range.end as usize] });
             }
         }
         Self::parse(reactor.finish())

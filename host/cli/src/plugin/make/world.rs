@@ -105,7 +105,7 @@ pub(super) fn declare(module: &mut Module, world: World) -> Result<()> {
 /// Appends the types of the WIT world `name` to a module.
 pub(super) fn embed(module: &mut Vec<u8>, name: &str) -> Result<()> {
     let (contracts, world) = find(name)?;
-    embed_component_metadata(module, &contracts, world, StringEncoding::UTF8)
+    embed_component_metadata(module, &contracts, world, StringEncoding::UTF8, false)
 }
 
 fn differences(module: &Module, expected: &BTreeMap<String, Signature>) -> Vec<String> {

@@ -94,7 +94,7 @@ pub struct Removed {
 }
 
 /// A list of nodes that needs no allocation for the owners of a typical key.
-pub type Nodes = SmallVec<[NodeId; 4]>;
+pub type Nodes = SmallVec<NodeId, 4>;
 
 /// The owners and quorums of a partition in one keyspace. While the partition moves, it has old and new owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -128,7 +128,7 @@ impl Owners<'_> {
     /// All owners of the partition without duplicates: first the old owners, then the new owners.
     #[must_use]
     pub fn all(&self) -> Nodes {
-        let mut all = Nodes::from_slice(self.old);
+        let mut all = Nodes::from(self.old);
         all.extend(self.next.into_iter().flatten().copied().filter(|node| !self.old.contains(node)));
         all
     }

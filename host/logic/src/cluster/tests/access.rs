@@ -113,11 +113,11 @@ fn the_stored_forms_of_level_2_stay_the_same() {
     let token = [&b"\x06\x03ada"[..], &[b'#'; 32], b"\x01\x01\x03own\x09"].concat();
     let (users, roles) = (b"\x01\x03ada\x03\x01\x02$h\x01\x03own\0\0\x05", b"\x01\x03own\x01\0\x02a*");
     let stored = [&b"\0\x05"[..], users, roles, b"\x01", &token, b"\x01\x07"].concat();
-    assert_eq!(postcard::to_allocvec(&state.access).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&state.access).unwrap(), stored);
     let stored = [&b"\x03\x03ada\x01\x01\x02$h\0\0\0\0\x01\x05\x08"[..], &token, b"\x0a\x07"].concat();
-    assert_eq!(postcard::to_allocvec(&changes).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&changes).unwrap(), stored);
     let entry = Entry::Access { author: ada(), change: Box::new(Change::Initialize) };
-    assert_eq!(postcard::to_allocvec(&entry).unwrap(), b"\x1b\x01\x03ada\x07\0");
+    assert_eq!(postcard::to_vec(&entry).unwrap(), b"\x1b\x01\x03ada\x07\0");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_restore_adds_missing_users_and_gives_existing_ones_nothing_back() {
 fn the_stored_form_of_a_restore_stays_the_same() {
     let restore = Change::Restore(granting("read:a").access);
     let stored = b"\x0c\0\x02\x01\x03ada\x02\0\x01\x03own\0\0\0\x01\x03own\x01\0\x01a\0\0";
-    assert_eq!(postcard::to_allocvec(&restore).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&restore).unwrap(), stored);
 }
 
 fn token_of(user: &str, id: u64) -> Change {
@@ -272,7 +272,7 @@ fn level_9_stays_compatible() {
     state.copies_rules.insert(crate::model::id::KeyspaceId(2), rule);
     let (stored, fixture) =
         ((entries, state.copies_rules, state.access_history), include_bytes!("../../../fixtures/state_level9.bin"));
-    assert_eq!(postcard::to_allocvec(&stored).unwrap(), fixture);
+    assert_eq!(postcard::to_vec(&stored).unwrap(), fixture);
     assert_eq!(postcard::from_bytes(fixture), Ok(stored));
 }
 
@@ -287,10 +287,7 @@ fn a_user_ends_one_login_and_after_sixteen_all() {
     change_as(&mut state, &login, end("ada", 1)).unwrap();
     assert_eq!([1, 2].map(|expires_ms| state.ended_logins.include("ada", expires_ms)), [true, false]);
     // Later releases must still read these bytes.
-    assert_eq!(
-        postcard::to_allocvec(&(end("ada", 1), &state.ended_logins)).unwrap(),
-        b"\x0e\x03ada\x01\x01\x03ada\x01\x01"
-    );
+    assert_eq!(postcard::to_vec(&(end("ada", 1), &state.ended_logins)).unwrap(), b"\x0e\x03ada\x01\x01\x03ada\x01\x01");
     for number in 0..=16 {
         change_as(&mut state, &login, end("ada", later_ms + number)).unwrap();
         assert!(!state.ended_logins.include("ada", 1), "an expired login needs no entry");

@@ -180,7 +180,7 @@ fn a_deleted_backup_is_no_longer_the_last_one() {
     assert_eq!(state.backups.last, Some(completed("old", 1)));
     assert!(state.backups.schedules["offsite"].is_due(100 * HOUR_MS));
     // Later releases must still read these bytes.
-    assert_eq!(postcard::to_allocvec(&deleted(completed("new", 5))).unwrap(), b"\x0e\x03new\x05\x01\x03old\x01");
+    assert_eq!(postcard::to_vec(&deleted(completed("new", 5))).unwrap(), b"\x0e\x03new\x05\x01\x03old\x01");
 }
 
 #[test]

@@ -174,5 +174,5 @@ fn the_first_region_gets_three_copies_or_an_operator_accepts_fewer() {
 #[test]
 fn the_rules_keep_their_stored_bytes() {
     let rules: BTreeMap<_, _> = [(DEFAULT, CopiesRule::Follows { r: 1, w: 3 }), (OTHER, CopiesRule::Chosen)].into();
-    assert_eq!(postcard::to_allocvec(&rules).unwrap(), [2, 1, 1, 1, 3, 2, 0]);
+    assert_eq!(postcard::to_vec(&rules).unwrap(), [2, 1, 1, 1, 3, 2, 0]);
 }

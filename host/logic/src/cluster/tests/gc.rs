@@ -242,11 +242,11 @@ fn the_causal_horizon_is_two_closings_behind() {
 /// releases must still read this encoding.
 #[test]
 fn horizons_keep_their_stored_form() {
-    assert_eq!(postcard::to_allocvec(&drained_at(2, 10, 300)).unwrap(), [29, 2, 1, 10, 0, 172, 2]);
+    assert_eq!(postcard::to_vec(&drained_at(2, 10, 300)).unwrap(), [29, 2, 1, 10, 0, 172, 2]);
     let mut state = State { level: PURGE_LEVEL, ..formed() };
     close(&mut state, [1_000; 3]);
     let stored = [18, 3, 1, 232, 7, 2, 232, 7, 3, 232, 7, 1, 18, 20, 0, 232, 7, 0];
     let later = (&state.backups, &state.backup_details, &state.validators, &state.regions);
-    let later = postcard::to_allocvec(&later).unwrap();
+    let later = postcard::to_vec(&later).unwrap();
     assert!(bytes_of_level_7(&state).ends_with(&[&stored[..], &later].concat()));
 }

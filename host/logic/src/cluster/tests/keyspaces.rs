@@ -83,12 +83,12 @@ fn the_number_of_held_names_is_bounded() {
 #[test]
 fn held_names_keep_their_stored_form() {
     let entry = Entry::DropsApplied { node: NodeId(2), epoch: Epoch(300) };
-    assert_eq!(postcard::to_allocvec(&entry).unwrap(), [28, 2, 172, 2]);
+    assert_eq!(postcard::to_vec(&entry).unwrap(), [28, 2, 172, 2]);
     let held = HeldName { dropped_in: Epoch(300), waits: [NodeId(2), NodeId(5)].into() };
     let state = State { held_names: [("a".into(), held)].into(), ..State::default() };
     let before = bytes_of_level_7(&State::default());
     let later_fields = (&state.horizons, &state.backups, &state.backup_details, &state.validators, &state.regions);
-    let later_fields = postcard::to_allocvec(&later_fields).unwrap().len();
+    let later_fields = postcard::to_vec(&later_fields).unwrap().len();
     let (earlier, later) = (&before[..before.len() - later_fields - 1], &before[before.len() - later_fields..]);
     assert_eq!(bytes_of_level_7(&state), [earlier, &[1, 1, b'a', 172, 2, 2, 2, 5], later].concat());
 }

@@ -504,7 +504,7 @@ fn a_validator_stays_until_it_is_removed_or_its_keyspace_is_dropped() {
 #[test]
 fn the_entries_of_validators_keep_their_stored_bytes() {
     let keyspace = super::keyspace("orders", 3, 2, 2);
-    let definition = postcard::to_allocvec(&keyspace).unwrap();
+    let definition = postcard::to_vec(&keyspace).unwrap();
     let created = Entry::CreateValidated { keyspace: keyspace.clone(), validator: hash_of(2) };
     assert_eq!(postcard::from_bytes(&[&[31][..], &definition, &[2; 32]].concat()), Ok(created));
     let altered = Entry::AlterValidated { keyspace, seen: Epoch(9), validator: Some(hash_of(2)) };
@@ -515,14 +515,14 @@ fn the_entries_of_validators_keep_their_stored_bytes() {
 #[test]
 fn the_validators_of_a_state_keep_their_stored_bytes() {
     let state = State { validators: [(KeyspaceId(300), hash_of(2))].into(), ..State::default() };
-    let mut stored = postcard::to_allocvec(&State::default()).unwrap();
+    let mut stored = postcard::to_vec(&State::default()).unwrap();
     let later_fields = (&state.regions, &state.erasing_began, &state.plugin_uses, &state.rebuilds, &state.losses);
     let of_level_9 = (&state.copies_rules, &state.access_history, &state.ended_logins);
     let later_fields = (later_fields, &state.generation, &state.backup_makers, of_level_9);
-    let later_fields = stored.split_off(stored.len() - postcard::to_allocvec(&later_fields).unwrap().len());
+    let later_fields = stored.split_off(stored.len() - postcard::to_vec(&later_fields).unwrap().len());
     assert_eq!(stored.pop(), Some(0));
     stored.extend([1, 172, 2].into_iter().chain([2; 32]).chain(later_fields));
-    assert_eq!(postcard::to_allocvec(&state).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&state).unwrap(), stored);
     assert_eq!(postcard::from_bytes(&stored), Ok(state));
 }
 

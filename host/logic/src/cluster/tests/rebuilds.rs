@@ -84,6 +84,6 @@ fn members_take_turns_unless_the_other_rebuild_is_stuck() {
 fn a_lost_record_keeps_its_stored_bytes() {
     let change = RebuildChange::LostRecord { node: NodeId(2), keyspace: KeyspaceId(300), partition: PartitionId(7) };
     let stored = [5, 2, 172, 2, 7];
-    assert_eq!(postcard::to_allocvec(&change).unwrap(), stored);
+    assert_eq!(postcard::to_vec(&change).unwrap(), stored);
     assert_eq!(postcard::from_bytes(&stored), Ok(change));
 }

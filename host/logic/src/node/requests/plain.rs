@@ -190,13 +190,13 @@ impl Node {
         if request.reach == Reach::All && self.view.state.regions.exist() {
             // Each attempt is coordinated in the region that it reaches, so only a majority of all owners meets both.
             let all = self.view.state.owners_of(partition, keyspace).read;
-            return (Nodes::from_slice(all), all.len() / 2 + 1);
+            return (Nodes::from(all), all.len() / 2 + 1);
         }
         let owners = self.view.owners((keyspace, partition), request.reach);
         let w = if request.sloppy { 1 } else { request.quorum.unwrap_or(owners.w[0]) };
         let is_reachable = |owner: &&NodeId| **owner == self.view.me || self.view.is_reachable(**owner);
         let reachable = owners.read.iter().filter(is_reachable).count();
-        (Nodes::from_slice(owners.read), reachable.max(w.into()).min(owners.read.len() / 2 + 1))
+        (Nodes::from(owners.read), reachable.max(w.into()).min(owners.read.len() / 2 + 1))
     }
 
     /// How long after its beginning an attempt has no timestamp that is ahead of any node's clock.

@@ -63,7 +63,7 @@ impl Node {
 
     pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
         let OpKind::Read(read) = &op.kind else { return impossible() };
-        let (key, asks): (Key, SmallVec<[_; 4]>) = (read.key.clone(), read.unanswered().collect());
+        let (key, asks): (Key, SmallVec<_, 4>) = (read.key.clone(), read.unanswered().collect());
         let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
         let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { read.hedge_after_us };
         let tag = self.next_tag();

@@ -442,7 +442,7 @@ impl Node {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
             outcome => outcome,
         };
-        let deferred = Nodes::from_slice(op.deferred_owners());
+        let deferred = Nodes::from(op.deferred_owners());
         let next = op.answered(owner, outcome);
         if op.is_ordered() {
             deferred.into_iter().for_each(|owner| self.send_write(step, tag, Some(owner)));

@@ -54,7 +54,7 @@ impl Candidate {
 /// Some nodes, each with the delay that this node expects of it for one kind of work.
 pub(crate) struct Ranking<'a> {
     view: &'a NodeView,
-    candidates: SmallVec<[Candidate; 5]>,
+    candidates: SmallVec<Candidate, 5>,
 }
 
 impl NodeView {
@@ -130,7 +130,7 @@ impl Ranking<'_> {
 
     /// The slowest node of the fastest quorum. `None` if too few nodes are reachable.
     fn last_of(&self, quorum: u8) -> Option<Candidate> {
-        let mut reachable: SmallVec<[&Candidate; 5]> = self.candidates.iter().filter(|c| c.is_reachable()).collect();
+        let mut reachable: SmallVec<&Candidate, 5> = self.candidates.iter().filter(|c| c.is_reachable()).collect();
         reachable.sort_by_key(|one| (one.expected_us, one.node != self.view.me));
         reachable.get(usize::from(quorum).checked_sub(1)?).map(|last| **last)
     }

@@ -53,7 +53,7 @@ pub(super) struct WorkingCopy {
     /// Whether the current group commit has added dots to this record's set of superseded dots.
     superseded_grew: bool,
     pub(super) changed: bool,
-    pub(super) jobs: SmallVec<[usize; 2]>,
+    pub(super) jobs: SmallVec<usize, 2>,
     /// Whether any write to this record in the group commit comes from a client. The sibling limits apply to such
     /// writes.
     from_client: bool,

@@ -33,7 +33,6 @@ pub async fn start(handle: &Handle, partition: Option<PartitionId>) -> Option<Re
 
 /// Waits until this node has delivered its hints, and then repairs all its partitions. Meanwhile it deletes those that
 /// it has handed over. These and the hints may hold versions that the owners have replaced since.
-#[must_use]
 pub fn after_hints(handle: Handle) -> RepairStream {
     let repair = async move {
         let busy = || stream::iter([Err(Status::unavailable("it is too busy, or is stopping"))]).boxed();

@@ -52,7 +52,7 @@ pub(crate) fn from_postcard<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 }
 
 pub(crate) fn to_postcard(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("the stored types have only numbers, texts and lists of known length")
+    postcard::to_vec(value).expect("the stored types have only numbers, texts and lists of known length")
 }
 
 /// The keys of a repository.

@@ -8,6 +8,7 @@
 
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use wasmparser::{
     CanonicalFunction, Chunk, ComponentAlias, ComponentDefinedType, ComponentExternalKind as Kind, ComponentImport,
@@ -38,7 +39,10 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
             Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested += 1,
             // Estimate the nesting depth of the WebAssembly types before parsing them. The parser is recursive, so deep
             // nesting could overflow its stack.
-            Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
+            Payload::ComponentTypeSection(types) => {
+                let Range { start, end } = types.range();
+                check_depth(declared_depth(component.get(start as usize..end as usize)))?;
+            }
             _ => {}
         }
         ensure!(
@@ -142,7 +146,7 @@ impl<'a> Expansion<'a> {
             match payload {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
-                    let module = cut(&mut rest, unchecked_range.len())?;
+                    let module = cut(&mut rest, &unchecked_range)?;
                     // Count one unit per KiB, because the compiler scans the module again for each instance of the
                     // enclosing component.
                     self.count_parts((module.len() >> 10) as u64)?;
@@ -151,7 +155,7 @@ impl<'a> Expansion<'a> {
                     self.scope.modules.push(imports);
                 }
                 Payload::ComponentSection { unchecked_range, .. } => {
-                    let component = cut(&mut rest, unchecked_range.len())?;
+                    let component = cut(&mut rest, &unchecked_range)?;
                     self.scope.components.push(component);
                 }
                 section => self.section(section, given)?,
@@ -416,8 +420,9 @@ fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
     }
 }
 
-/// Splits `length` bytes off the front of `rest`.
-fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
+/// Splits as many bytes as `section` has off the front of `rest`.
+fn cut<'a>(rest: &mut &'a [u8], section: &Range<u64>) -> Result<&'a [u8]> {
+    let length = usize::try_from(section.end - section.start)?;
     let (front, after) = rest.split_at_checked(length).context("it ends too early")?;
     *rest = after;
     Ok(front)

@@ -18,14 +18,15 @@ const LINE_BYTES: usize = 256;
 
 /// Wraps a module that embeds the types of its world. A module without WASI imports gets no adapter.
 pub(super) fn component(module: &Module) -> Result<Vec<u8>> {
-    let encoder = ComponentEncoder::default().validate(true);
+    let mut encoder = ComponentEncoder::default();
+    let encoder = encoder.validate(true);
     let encoder = if module.imports_from(WASI).next().is_some() {
         check_storage(module)?;
         link(encoder, module)
     } else {
         encoder.module(&module.bytes)
     };
-    encoder.and_then(|mut encoder| encoder.encode()).context("can't turn the compiled module into a component")
+    encoder.and_then(ComponentEncoder::encode).context("can't turn the compiled module into a component")
 }
 
 /// Refuses a storage plugin that could make nonces or file names from numbers that repeat in each instance.
@@ -44,7 +45,7 @@ fn check_storage(module: &Module) -> Result<()> {
 }
 
 /// Adds the module and its adapter to `encoder`. The exports of the module's world become those of the adapter.
-fn link(encoder: ComponentEncoder, module: &Module) -> Result<ComponentEncoder> {
+fn link<'a>(encoder: &'a mut ComponentEncoder, module: &Module) -> Result<&'a mut ComponentEncoder> {
     let (without_world, embedded) = metadata::decode(&module.bytes)?;
     let mut inner = without_world.context("it exports no plugin world; in Rust, use an export macro of the SDK")?;
     let strings = string_encoding(&embedded);
@@ -52,11 +53,11 @@ fn link(encoder: ComponentEncoder, module: &Module) -> Result<ComponentEncoder> 
     let mut adapter = wat::parse_str(adapter_text(module)?)?;
     // The encoder merges all worlds, and expects those of one name to be equal.
     resolve.worlds[world].name = "outer".to_owned();
-    embed_component_metadata(&mut adapter, &resolve, world, strings)?;
+    embed_component_metadata(&mut adapter, &resolve, world, strings, false)?;
     world::embed(&mut adapter, world::AUTHOR)?;
     resolve.worlds[world].name = "inner".to_owned();
     resolve.worlds[world].exports.clear();
-    embed_component_metadata(&mut inner, &resolve, world, strings)?;
+    embed_component_metadata(&mut inner, &resolve, world, strings, false)?;
     encoder.module(&inner)?.adapter(WASI, &adapter)
 }
 

@@ -24,14 +24,14 @@ struct PeerLoad {
 pub(super) struct Slots<'a> {
     view: &'a NodeView,
     extra: usize,
-    answering: SmallVec<[PeerLoad; 4]>,
+    answering: SmallVec<PeerLoad, 4>,
     /// The peer with the most late answers. If several are late, the cause may be this node's own link.
     hung: Option<PeerLoad>,
 }
 
 impl AntiEntropy {
     pub(super) fn slots<'a>(&self, view: &'a NodeView) -> Slots<'a> {
-        let mut loads = SmallVec::<[PeerLoad; 4]>::new();
+        let mut loads = SmallVec::<PeerLoad, 4>::new();
         for running in self.running.values() {
             let peer = running.pair.1;
             let at = loads.iter().position(|load| load.peer == peer).unwrap_or(loads.len());

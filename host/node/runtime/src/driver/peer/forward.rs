@@ -347,7 +347,7 @@ fn span(wire: Option<WireSpan>) -> Result<Span, Malformed> {
 }
 
 fn wire_cursor(cursor: &Cursor) -> Bytes {
-    postcard::to_allocvec(cursor).expect("a cursor has only numbers and bytes").into()
+    postcard::to_vec(cursor).expect("a cursor has only numbers and bytes").into()
 }
 
 fn cursor(bytes: &[u8]) -> Result<Cursor, Malformed> {
