@@ -54,14 +54,14 @@ need_lane_tools() {
     # Without FUSE, the tests of power cuts are skipped.
     integration | cluster) need_lane_tools product; ! can_install || need_programs fusermount3:fuse3 ;;
     languages)
-      need_programs clang wasm-ld:lld npm
+      need_programs clang wasm-ld:lld; need_node
       need_namespace_tools
       find_go || true
       need_generated_client_packages
       need_python
       ;;
     python) need_python ;;
-    clients) has_custom_driver || { need_python; need_programs npm; } ;;
+    clients) has_custom_driver || { need_python; need_node; } ;;
     deploy)
       need_package_tools; need_podman; need_python
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver

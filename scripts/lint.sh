@@ -6,7 +6,7 @@ cargo_deny_version=0.19.0
 actionlint_version=1.7.12
 
 need_lint_tools() {
-  need_programs shellcheck npm
+  need_programs shellcheck; need_node
   need_python
   cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 && return 0
   if have rustup && downloads_allowed; then

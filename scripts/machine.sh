@@ -117,6 +117,17 @@ need_wasm() {
 
 need_toolchain() { need_basics; need_rust; need_wasm; }
 
+# Puts a Node.js that the TypeScript client supports on the PATH: the machine's own, or else conda-forge's.
+need_node() {
+  local wanted found prefix
+  wanted=$(sed -n 's/.*"node": ">=\([0-9]*\)".*/\1/p' clients/typescript/package.json)
+  found=$(node --version 2>/dev/null) || true
+  if have npm && at_least "v$wanted" "${found:-v0}"; then return; fi
+  prefix=$(conda_package nodejs 26.10.0) ||
+    die "this step needs Node.js $wanted or later with npm, but found ${found:-none}; install it, or micromamba"
+  PATH="$prefix/bin:$PATH"
+}
+
 need_python() {
   need_programs python3
   python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv

@@ -35,7 +35,7 @@ pack_typescript_client() {
   mv "$package"/mks-client-*.tgz "$typescript_project/mks-client.tgz"
   # The client's lock file pins the versions in the project too.
   cp "$package/package-lock.json" "$typescript_project"
-  printf '{ "type": "module", "dependencies": { %s"mks-client": "file:mks-client.tgz" } }\n' \
+  printf '{ "type": "module", "dependencies": { %s"typescript6": "npm:@typescript/typescript6", "mks-client": "file:mks-client.tgz" } }\n' \
     "$(printf '"%s": "*", ' typescript @types/{node,express-session} esbuild express{,-session,-rate-limit} keyv)" \
     >"$typescript_project/package.json"
   npm_in "$typescript_project" install --ignore-scripts
@@ -50,7 +50,7 @@ compile_typescript_tests() {
 
 # Both steps check types.
 install_typescript_client() {
-  need_programs npm
+  need_node
   unless_done pack_typescript_client clients/typescript/{src,*.json,*.yaml,*.md,LICENSE-*} proto/mks/v1/{kv,admin}.proto
   unless_done compile_typescript_tests clients/typescript/tests/* tests/clients/driver.ts
 }

@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust and micromamba, and restores the build cache of this job.
+description: Installs Rust, Node.js and micromamba, and restores the build cache of this job.
 
 inputs:
   shared-build:
@@ -10,6 +10,9 @@ runs:
   using: composite
   steps:
     - uses: ./.github/actions/rust
+    - uses: actions/setup-node@v4
+      with:
+        node-version: 26
     # ./dev installs MinIO, RocksDB and Kubernetes with micromamba, and skips their tests without it.
     - shell: bash
       run: |

@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { createRequire } from "node:module";
 import { dirname } from "node:path";
-import ts from "typescript";
+// TypeScript 7 has no such API for its type checker.
+import ts from "typescript6";
 
 const require = createRequire(import.meta.url);
 const INDEX = declarationsOf("mks-client");

@@ -83,7 +83,7 @@ export class Updates {
 /** Gives up if none of them ends within `timeoutMs`, because a caller's function may hang. */
 async function waitForEarlierLosers({ timeoutMs, signal }: Scope, { admitted, ahead }: Place): Promise<boolean> {
   if (!admitted) return false;
-  for (let before = Infinity; ahead() < before && !admitted.isSet; ) {
+  for (let before = Infinity; ahead() < before && !admitted.isSet;) {
     before = ahead();
     await admitted.wait(timeoutMs, signal);
   }

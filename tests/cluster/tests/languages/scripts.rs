@@ -89,7 +89,7 @@ pub(super) async fn assert_ordinary_code_works(cluster: &Cluster, component: &Co
 #[test]
 fn a_missing_toolchain_is_named() {
     let home = tempfile::tempdir().unwrap();
-    for (lang, advice) in [("js", "apt install nodejs npm"), ("python", "apt install python3-venv")] {
+    for (lang, advice) in [("js", "https://nodejs.org"), ("python", "apt install python3-venv")] {
         let folder = home.path().join(lang).display().to_string();
         let made = mks(&["plugin", "new", "lines", "--lang", lang, "--directory", &folder]);
         assert!(made.status == 0 && made.text().contains("check lines.wasm --seconds"), "{made:?}");

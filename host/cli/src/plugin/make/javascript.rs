@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::{fs, io};
 
-const NEEDS: &str = "Plugins in JavaScript need Node.js 20 or later, with npm. On Debian: apt install nodejs npm";
+const NEEDS: &str = "Plugins in JavaScript need Node.js 26 or later, with npm. Install it from https://nodejs.org";
 /// The jco options for a component without WASI imports.
 const JCO: [&str; 4] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async"];
 /// The modules that run around the plugin.
