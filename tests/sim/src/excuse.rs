@@ -19,7 +19,7 @@ pub enum Excuse {
     CutEnds,
     LostReceipts,
     NoKeeper,
-    LateId,
+    SlowClient,
 }
 
 /// Each excuse with its name in a report, and with the words of `docs/guarantees.md` that allow it.
@@ -38,7 +38,7 @@ const EXCUSES: [(Excuse, &str, &str); 15] = [
     (Excuse::CutEnds, "end of a cut", "may wait for the other region at the moment when a network partition ends"),
     (Excuse::LostReceipts, "lost receipts", "If a node has left the cluster since the first attempt"),
     (Excuse::NoKeeper, "no mark keeper", "a recent copy is not detected"),
-    (Excuse::LateId, "late id", "counts as a retry if its key is older than the restart of most replicas"),
+    (Excuse::SlowClient, "slow client clock", "or is late and older than the restart of most replicas"),
 ];
 
 impl Excuse {

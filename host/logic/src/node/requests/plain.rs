@@ -253,10 +253,17 @@ impl Node {
     }
 
     /// Lets a held write go on as a retry, once no other attempt can get a new timestamp.
+    ///
+    /// A first attempt has claimed only because its id is late. Its client either has retried and waits no longer, or
+    /// has a slow clock. In that case it can begin again with a new id, which also succeeds on a busy key.
     fn await_quiet(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Held(held), deadline, .. }) = self.ops.get(&tag) else { return impossible() };
         match held.fence {
             None => self.finish(step, tag, Err(OpError::Overtaken)),
+            Some(_) if !held.request.retried && !held.request.may_be_first => {
+                let now_ms = self.view.cluster_time(step.now).unix_ms();
+                self.finish(step, tag, Err(OpError::ClientClock { now_ms }));
+            }
             Some(fence) if held.quiet_at <= step.now.mono_us => self.release_write(step, tag, Turn::Retry { fence }),
             Some(_) if held.quiet_at < *deadline => drop(self.ops.hedges.insert((held.quiet_at, tag))),
             Some(_) => {}

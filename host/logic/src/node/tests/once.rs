@@ -159,6 +159,18 @@ fn owners_grant_new_ids_a_second_after_their_restart_and_none_before_its_time() 
 }
 
 #[test]
+fn a_client_with_a_slow_clock_learns_the_time_if_its_id_is_older_than_the_restart_of_the_owners() {
+    let (mut cluster, first) = first_attempt(-8_000);
+    [1, 2, 3].into_iter().for_each(|node| cluster.restart(node, &Limits::default()));
+    cluster.run(1, put("earlier")).unwrap();
+    let now_ms = cluster.now.wall_ms;
+    assert_eq!(cluster.run(1, first.clone()), Err(OpError::ClientClock { now_ms }));
+    assert_eq!(values(&cluster), all("earlier"));
+    cluster.run(1, Request { request_id: Some(uuid_v7(now_ms, 8)), ..first }).unwrap();
+    assert_eq!(values(&cluster), all("first"));
+}
+
+#[test]
 fn a_claim_needs_no_more_owners_than_its_write() {
     let mut cluster = cluster();
     for peer in [2, 3].map(NodeId) {

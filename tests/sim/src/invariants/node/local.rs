@@ -88,7 +88,7 @@ impl Invariant for LocalService {
         for effect in effects {
             let Effect::Reply { ticket, reply } = effect else { continue };
             let Some(Running { began_us, precedes_restart, .. }) = self.running.remove(ticket) else { continue };
-            if sim.excuses(Excuse::LateId, precedes_restart && *reply == Err(OpError::Overtaken)) {
+            if sim.excuses(Excuse::SlowClient, precedes_restart && matches!(reply, Err(OpError::ClientClock { .. }))) {
                 continue;
             }
             sim.count_checks(1);
