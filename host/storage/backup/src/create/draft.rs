@@ -232,14 +232,15 @@ impl ManifestDraft {
         self.segment.map_or(0..all, |segment| segment.share_of(all))
     }
 
-    /// Makes this segment compare its partitions with the cluster again. An abandoned run may have finished them.
-    /// Returns whether it had finished all of them.
-    pub(crate) fn reopen_own_partitions(&mut self) -> bool {
-        let own = self.own_partitions();
-        let was_finished = !own.is_empty() && own.clone().all(|partition| self.finished.contains(&(partition as u16)));
-        let entries = self.entries.iter_mut().filter(|((partition, _), _)| own.contains(&u64::from(*partition)));
+    /// The partitions that segments have finished, as far as this call has seen.
+    pub(crate) fn finished(&self) -> BTreeSet<u16> {
+        self.finished.clone()
+    }
+
+    /// Makes this call compare `partitions` with the cluster again.
+    pub(crate) fn reopen(&mut self, partitions: &BTreeSet<u16>) {
+        let entries = self.entries.iter_mut().filter(|((partition, _), _)| partitions.contains(partition));
         entries.for_each(|(_, entry)| entry.is_current = false);
-        was_finished
     }
 
     /// The number of partitions that no segment has finished.

@@ -2,7 +2,8 @@
 //! writes the manifest.
 //!
 //! All segments use the attempt of the first. A checkpoint with its id was read after it began, so the backup has all
-//! writes from before that time. A segment that runs again reads its share again, so a repeated job has later ones too.
+//! writes from before that time. A checkpoint that is older than a call may be of an abandoned run, so that call
+//! compares it with the cluster again: in its own share, and in all shares if it writes the manifest.
 
 use super::begin::{StartedBackup, new_attempt};
 use super::chunker::ObjectSizes;
@@ -77,7 +78,8 @@ impl Repository {
         let started = StartedBackup { attempt, is_resumed: false, ..started };
         copier.meter.update(|progress| progress.name = started.name.clone());
         self.load_previous_runs(&mut draft, &started, &listing).await?;
-        let is_repeat = draft.reopen_own_partitions();
+        let mut earlier = draft.finished();
+        draft.reopen(&earlier);
         copier.take_inventory().await?;
         draft.store_partitions(copier, &started).await?;
         // Each segment looks only after it has written its own checkpoints. So the last one sees all.
@@ -86,6 +88,9 @@ impl Repository {
         let partitions_left = draft.unfinished_partitions();
         let stored = |partitions_left| Segmented::Stored { partitions_left, progress: copier.meter.get() };
         let ended = if partitions_left == 0 {
+            let own = segment.share_of(draft.partitions().into());
+            earlier.retain(|partition| !own.contains(&u64::from(*partition)));
+            draft.reopen(&earlier);
             draft.segment = None;
             copier.take_inventory().await?;
             self.finish(copier, draft, (&started, &listing), options).await.map(|done| Segmented::Created(done.into()))
@@ -97,8 +102,7 @@ impl Repository {
             checked.map(|()| stored(partitions_left))
         };
         match ended {
-            // Another segment may have finished the backup with what the earlier run of this one had read.
-            Err(error) if error.kind() == ErrorKind::Exists && !is_repeat => {
+            Err(error) if error.kind() == ErrorKind::Exists => {
                 let is_ours = self.read_head(&started.name).await?.is_some_and(|found| found.id == started.attempt.id);
                 if is_ours { Ok(stored(0)) } else { Err(error) }
             }

@@ -5,6 +5,7 @@ use super::stores::{assert_is_tidy, failure, in_memory};
 use crate::create::chunker::ObjectSizes;
 use crate::error::Result;
 use crate::{CreateOptions, ErrorKind, Repository, Segment, Segmented};
+use mks_logic::protocol::pack::{Pack, PackWant};
 
 /// Even a small backup then has several pages and claims.
 const PAGED: ObjectSizes = ObjectSizes { target: 512, named_max: 8, ..SMALL };
@@ -91,18 +92,24 @@ async fn segments_read_each_record_once_and_the_last_one_finishes_the_backup() {
 
     cluster.state().asked.clear();
     assert!(matches!(segment(&repository, &cluster, "2/3").await.unwrap(), Segmented::Created(_)));
-    assert!(cluster.state().asked.iter().all(|pack| (6..11).contains(&pack.span.partition.0)));
+    let is_due = |pack: &Pack| pack.want == PackWant::Digests || (6..11).contains(&pack.span.partition.0);
+    assert!(cluster.state().asked.iter().all(is_due));
     cluster.assert_is_in(&repository, "all").await;
     assert_is_tidy(&repository).await;
 }
 
 #[tokio::test]
 async fn a_job_that_runs_again_keeps_nothing_old_of_its_abandoned_run() {
-    let (repository, before, after) = (in_memory(), Cluster::new(4, 300), Cluster::new(4, 400));
-    for (cluster, share) in [(&before, "1/3"), (&before, "2/3"), (&after, "1/3"), (&after, "2/3"), (&after, "3/3")] {
-        segment(&repository, cluster, share).await.unwrap();
+    let (before, after) = (Cluster::new(4, 300), Cluster::new(4, 400));
+    for again in [&["1/3", "2/3", "3/3"][..], &["2/3", "3/3"], &["3/3"]] {
+        let repository = in_memory();
+        for (cluster, shares) in [(&before, &["1/3", "2/3"][..]), (&after, again)] {
+            for share in shares {
+                segment(&repository, cluster, share).await.unwrap();
+            }
+        }
+        after.assert_is_in(&repository, "all").await;
     }
-    after.assert_is_in(&repository, "all").await;
 }
 
 #[tokio::test]
