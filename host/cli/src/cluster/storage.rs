@@ -143,7 +143,7 @@ fn rebuild(RebuildArgs { place, lost_majority }: &RebuildArgs, output: &Output) 
         check_from(&adapters.stack(&options), found).context(hint)?;
     }
     let had_order = order::read(&options.directory).is_some();
-    mks_server::order_by_hand(&config, &options, *lost_majority)?;
+    mks_server::order_by_hand(&config, &options, &adapters, *lost_majority)?;
     let bar = progress("copying", None);
     let copied = mks_store::rebuild::copy(&options, &adapters, &mut |entries| {
         bar.set_position(entries);

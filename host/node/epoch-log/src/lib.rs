@@ -24,7 +24,7 @@ mod serve;
 mod raft_log;
 
 pub use identity::Identity;
-pub use identity::member_file::stored_state;
+pub use identity::member_file::{restore_member_files, stored_state};
 pub use interface::{Behind, EpochLog, Fence, LogStatus, ProposeError, RecoveryRequest, Survey};
 pub use options::{Options, StartError, Timing};
 pub use raft_log::RaftLog;

@@ -214,10 +214,7 @@ impl StartingNode {
         founding::check_is_unexpected(&config, &*opened.store, &gossip).await?;
         let addresses = listen.advertised(client_address, peer_address, http_address);
         lifecycle.set_opened(opened.clone());
-        if salvage.is_some() {
-            let text = "this node has a new store, and waits for the epoch log to record its rebuild";
-            lifecycle.copying.store(Some(Arc::new(text.into())));
-        }
+        lifecycle.copying.store(has_lost_log.then(|| Arc::new(rebuild::AWAITS_LOG.into())));
         metrics.register_store(Arc::clone(lifecycle));
         supervisor.notify(Notification::Started);
         let timers = Arc::new(StoreTimers::new(basics.budget.extra_readers));
@@ -233,6 +230,7 @@ impl StartingNode {
             _ = stopped.wait_for(|stop| *stop) => return Ok(()),
         };
         let peer = Arc::into_inner(peer).expect("only the start of the log borrows the port");
+        lifecycle.copying.store(salvage.is_some().then(|| Arc::new(rebuild::AWAITS_RECORD.into())));
         log_store.set_waiting(true);
         tasks.spawn(storage::upgrade_format(Arc::clone(&opened.store), log.watch()));
         tasks.spawn(status::log_engine_memory(front.handle.clone()));

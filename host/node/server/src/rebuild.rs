@@ -19,8 +19,8 @@ use mks_os::clock::wall_ms;
 use mks_os::lifecycle::Lifecycle;
 use mks_runtime::service::handle::Handle;
 use mks_settings::Config;
-use mks_store::rebuild::{check_space, damaged_stores, order, remove_damaged_stores};
-use mks_store::{Engine, OpenError, Options};
+use mks_store::rebuild::{check_space, damaged_stores, order, read_damaged, remove_damaged_stores};
+use mks_store::{Adapters, Engine, OpenError, Options};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,6 +30,12 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The status of a node with a new store, before and after its epoch log has started.
+pub(super) const AWAITS_LOG: &str = "this node has lost its epoch log, and waits for a majority of the other voters. If \
+                                     they will never return, stop it, run `mks storage rebuild --lost-majority`, start \
+                                     it, and run `mks recover`";
+pub(super) const AWAITS_RECORD: &str = "this node has a new store, and waits for the epoch log to record its rebuild";
 
 #[derive(Clone)]
 pub(super) struct Rebuilder {
@@ -64,24 +70,33 @@ enum Held {
 ///
 /// # Errors
 /// If the cluster's level or the free space allows no rebuild, or the order can't be written.
-pub fn order_by_hand(config: &Config, store: &Options, has_lost_majority: bool) -> anyhow::Result<()> {
-    let directory = &store.directory;
-    let state = mks_epoch_log::stored_state(&config.node.data_dir);
+pub fn order_by_hand(
+    config: &Config,
+    store: &Options,
+    adapters: &Adapters,
+    has_lost_majority: bool,
+) -> anyhow::Result<()> {
+    let (data_dir, directory) = (&config.node.data_dir, &store.directory);
+    if directory.exists() && mks_epoch_log::stored_state(data_dir).is_none() {
+        let order = Order::by_hand(None, config.node.id, None);
+        read_damaged(store, adapters, &order, |old| mks_epoch_log::restore_member_files(data_dir, old))??;
+    }
+    let state = mks_epoch_log::stored_state(data_dir);
     state.as_deref().map_or(Ok(()), State::check_can_rebuild)?;
     if directory.exists() {
         check_space(store)?;
     }
     if has_lost_majority {
-        mks_epoch_log::assume_vote(&config.node.data_dir)?;
+        mks_epoch_log::assume_vote(data_dir)?;
     }
     let order = Order::by_hand(state.as_deref(), config.node.id, order::read(directory).as_ref());
-    let written = history::record(&config.node.data_dir, &order).and_then(|()| order::write(&order, directory));
+    let written = history::record(data_dir, &order).and_then(|()| order::write(&order, directory));
     written.with_context(|| format!("can't write to {}", directory.display()))
 }
 
 /// The members that are alive and linked with this node, apart from itself.
 fn linked_peers(handle: &Handle) -> Vec<NodeId> {
-    handle.view.load().peers.iter().filter(|peer| peer.alive && peer.linked).map(|peer| peer.node).collect()
+    handle.view.load().peers.iter().filter(|peer| peer.is_reachable()).map(|peer| peer.node).collect()
 }
 
 fn health(handle: &Handle, state: &State) -> Health {

@@ -14,7 +14,7 @@ use crate::guard::GuardedStore;
 use crate::options::Options;
 use crate::space::{SpaceClass, SpaceMonitor};
 use crate::{files, migration, shadow};
-use mks_logic::port::StoreError;
+use mks_logic::port::{Read, StoreError};
 use mks_logic::salvage::Salvage;
 use mks_logic::salvage::order::Order;
 use std::fs;
@@ -91,6 +91,21 @@ pub fn copy(
     home.rename(&home.building(), &home.salvaged())?;
     resume(&home)?;
     Ok(Some(Copied { order, salvage, entries }))
+}
+
+/// Lets `read` look at what a rebuild by `order` would copy from.
+///
+/// # Errors
+/// If the directory is locked, or nothing decodes the stored values.
+pub fn read_damaged<T>(
+    options: &Options,
+    adapters: &Adapters,
+    order: &Order,
+    read: impl FnOnce(&dyn Read) -> T,
+) -> Result<T, OpenError> {
+    let home = StoreDirectory { directory: &options.directory };
+    let _lock = home.lock()?;
+    Ok(read(&source::open(&home, OpenRequest { options, adapters }, order)?.0))
 }
 
 /// Puts a complete copy into use, and sets the stores before it aside.

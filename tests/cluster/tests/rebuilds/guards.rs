@@ -99,14 +99,19 @@ async fn a_damaged_store_without_the_files_of_its_member_needs_a_person() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_without_its_vote_is_recovered_by_a_plan_that_shows_its_damage() {
+async fn a_survivor_without_its_guard_files_is_recovered_by_a_plan_that_shows_its_damage() {
     let mut cluster = with_two_copies().await;
-    remove(cluster.node(2), &["store/live/floor", "vote"]);
+    remove(cluster.node(2), &["store/live/floor", "vote", "member", "member.copy"]);
     let config = cluster.node(2).config_path().display().to_string();
+    let address = cluster.node(2).client_address().to_string();
+    assert_eq!(mks_slow(&["storage", "rebuild", "--config", &config]).status, 0);
+    cluster.node_mut(2).start();
+    let advises = async |_: &Cluster| mks_at(&address, &["doctor"]).text().contains("rebuild --lost-majority");
+    cluster.eventually("the doctor names the way out", advises).await;
+    assert!(cluster.node_mut(2).terminate().success());
     let ordered = mks_slow(&["storage", "rebuild", "--lost-majority", "--config", &config]);
     assert_eq!(ordered.status, 0, "{ordered:?}");
     cluster.node_mut(2).start();
-    let address = cluster.node(2).client_address().to_string();
     let plan = || mks_at(&address, &["recover", "--plan"]);
     cluster.eventually("the survivor has a plan", async |_| plan().status == 0).await;
     assert!(plan().text().contains("ALL DATA"), "{:?}", plan());

@@ -7,6 +7,7 @@ use crate::codec::{decode, encode};
 use crate::storage::files;
 use crate::storage::{AppliedState, LogId, VoteFile};
 use mks_logic::cluster::State;
+use mks_logic::port::{Read, Table};
 use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -28,6 +29,16 @@ pub(crate) fn read(directory: &Path) -> Option<(Identity, AppliedState)> {
 #[must_use]
 pub fn stored_state(directory: &Path) -> Option<Arc<State>> {
     read(directory).map(|(_, applied)| applied.state)
+}
+
+/// Writes the files of a data directory again from its damaged `store`, if that still has their content.
+///
+/// # Errors
+/// If the files can't be written.
+pub fn restore_member_files(directory: &Path, store: &dyn Read) -> anyhow::Result<()> {
+    let identity = store.get(Table::Meta, super::KEY).ok().flatten().and_then(|bytes| decode("identity", &bytes).ok());
+    let Some((identity, applied)) = identity.zip(AppliedState::stored(store)) else { return Ok(()) };
+    MemberFile::new(directory.to_owned(), Arc::default()).write(&identity, &applied)
 }
 
 #[derive(Debug)]

@@ -93,8 +93,8 @@ fn without_leader(node: NodeId, copy: LogCopy, acknowledged: Option<Acknowledged
 /// If the data directory does not have the cluster state, or can't be written.
 pub fn assume_vote(directory: &Path) -> anyhow::Result<()> {
     let (Identity { node, .. }, known) = member_file::read(directory).context(
-        "the files `member` and `member.copy` are lost, so this node can't be a survivor. Nothing was changed; recover \
-         the other nodes, or restore a backup",
+        "no copy of the cluster state is left on this disk, so this node can't be a survivor. Nothing was changed; \
+         recover the other nodes, or restore a backup",
     )?;
     if Acknowledged::read(directory).is_none() {
         let applied = known.applied.unwrap_or_default();

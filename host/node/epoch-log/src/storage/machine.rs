@@ -4,7 +4,7 @@ use super::{Failure, LogId, Membership, RaftEntry, SnapshotMeta, TypeConfig, blo
 use crate::codec::{CodecError, decode, decode_state, encode, encode_state, level_of};
 use bytes::Bytes;
 use mks_logic::cluster::{Applied, Refusal, State};
-use mks_logic::port::{Change, Durability, Store, StoreError, Table};
+use mks_logic::port::{Change, Durability, Read, Store, StoreError, Table};
 use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use parking_lot::Mutex;
@@ -64,7 +64,12 @@ impl AppliedState {
         }
     }
 
-    fn read(store: &dyn Store, key: &[u8]) -> Result<Option<Self>, StoreError> {
+    /// The latest state in `store`.
+    pub(crate) fn stored(store: &dyn Read) -> Option<Self> {
+        [ADOPTED, IMAGE].into_iter().find_map(|key| Self::read(store, key).ok()?)
+    }
+
+    fn read(store: &dyn Read, key: &[u8]) -> Result<Option<Self>, StoreError> {
         Ok(store.get(Table::Log, key)?.map(|bytes| Self::decode(&bytes)).transpose()?)
     }
 
