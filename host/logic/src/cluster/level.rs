@@ -40,6 +40,8 @@ pub const WATCH_RESET_LEVEL: u32 = 9;
 
 /// From this feature level on, scrub may record a loss, and a loss from damaged stores begins a new epoch.
 pub const LOST_RECORDS_LEVEL: u32 = 9;
+/// From this feature level on, a survivor tells a recovery what its rebuilt store lacks.
+pub const SURVIVOR_REBUILD_LEVEL: u32 = 9;
 
 /// From this feature level on, the cluster learns of deleted backups, and its history shows backups.
 pub const BACKUP_EVENTS_LEVEL: u32 = 9;

@@ -13,9 +13,8 @@ use futures_util::future::join_all;
 use mks_logic::cluster::{KEEPER_WAIT_MS, State};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 const ANSWER_WAIT: Duration = Duration::from_millis(KEEPER_WAIT_MS);
@@ -151,10 +150,9 @@ async fn query_keeper(options: &Options, log: u128, (node, address): Peer<'_>, k
         if !is_slow || is_decided || !options.wire.is_listening(address).await {
             return seed;
         }
-        let is_given_up = |state: &State, node| state.is_declared_dead(node) || state.removed.contains_key(&node);
-        if let Some(other) = others.next()
-            && let Some(state) = state_of(options, log, *other).await
-            && (is_given_up(&state, node) || is_given_up(&state, options.node))
+        if let Some((_, other)) = others.next()
+            && let Some(latest) = fetch_state(options, other, log).await
+            && latest.state.ends_wait_for_keeper(options.node, node)
         {
             return seed;
         }
@@ -168,11 +166,17 @@ async fn query_keeper(options: &Options, log: u128, (node, address): Peer<'_>, k
     }
 }
 
-/// The latest state of another member. That one is named as the reader, because it refuses a removed node.
-async fn state_of(options: &Options, log: u128, (node, address): Peer<'_>) -> Option<Arc<State>> {
-    let body = encode("control message", &Fetch { cluster: log, to: node, message: node }).ok()?;
-    let answer = timeout(ANSWER_WAIT, options.wire.call(address, Kind::Fetch, body, ANSWER_WAIT)).await.ok()?.ok()?;
-    Some(AppliedState::decode(&decode::<Option<Vec<u8>>>("control answer", &answer).ok()??).ok()?.state)
+/// The latest state of the node at `address`, unless it follows another log than `cluster`. Zero stands for any log.
+async fn fetch_state(options: &Options, address: &str, cluster: u128) -> Option<AppliedState> {
+    let (status, _) = request_status(options.wire.as_ref(), address, ANSWER_WAIT).await.ok()?;
+    if cluster != 0 && cluster != status.cluster {
+        return None;
+    }
+    // This node may be no member, so it names the recipient.
+    let request = Fetch { cluster: status.cluster, to: status.node, message: status.node };
+    let body = encode("control message", &request).ok()?;
+    let answer = options.wire.call(address, Kind::Fetch, body, ANSWER_WAIT).await.ok()?;
+    AppliedState::decode(&decode::<Option<Vec<u8>>>("control answer", &answer).ok()??).ok()
 }
 
 async fn query(options: &Options, address: &str) -> SeedStatus {

@@ -44,6 +44,7 @@ fn a_partition_is_lost_with_a_write_quorum_or_with_its_last_owner() {
     assert_eq!([LOCKS, KeyspaceId(1)].map(|id| planned[&id] as usize), [shared.len(); 2]);
     apply(&mut state, &[leave(2, true)]);
     assert_eq!((lost(&state, LOCKS), lost(&state, KeyspaceId(1))), (shared.clone(), shared));
+    assert_eq!(state.copies_lost_in(KeyspaceId(1)), state.epoch, "its watchers must start again");
 }
 
 #[test]

@@ -2,11 +2,9 @@
 //!
 //! The check comes before Raft starts. So the cluster never admits the process, and does not raise its level for it.
 
-use super::{ANSWER_WAIT, others};
-use crate::codec::{decode, encode};
+use super::{fetch_state, others};
 use crate::options::{Options, StartError};
 use crate::storage::AppliedState;
-use crate::wire::{Fetch, Kind, request_status};
 use futures_util::future::join_all;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Mode;
@@ -27,22 +25,10 @@ pub(crate) async fn check(options: &Options, cluster: u128, stored: AppliedState
     let members = stored.state.members.iter().filter(|(node, _)| **node != options.node);
     let addresses: BTreeSet<_> =
         members.map(|(_, member)| member.addresses.peer.clone()).chain(others(options)).collect();
-    let fetched = join_all(addresses.iter().map(|address| fetch(options, address, cluster))).await;
+    let fetched = join_all(addresses.iter().map(|address| fetch_state(options, address, cluster))).await;
     let latest = fetched.into_iter().flatten().chain([stored]).max_by_key(|known| known.applied);
     match latest.is_some_and(|latest| lacks_access_control(&latest.state)) {
         true => Err(StartError::NoAccessControl),
         false => Ok(()),
     }
-}
-
-async fn fetch(options: &Options, address: &str, cluster: u128) -> Option<AppliedState> {
-    let (status, _) = request_status(options.wire.as_ref(), address, ANSWER_WAIT).await.ok()?;
-    if cluster != 0 && cluster != status.cluster {
-        return None;
-    }
-    // This node may be no member yet, so it names the recipient.
-    let request = Fetch { cluster: status.cluster, to: status.node, message: status.node };
-    let body = encode("control message", &request).ok()?;
-    let answer = options.wire.call(address, Kind::Fetch, body, ANSWER_WAIT).await.ok()?;
-    AppliedState::decode(&decode::<Option<Vec<u8>>>("control answer", &answer).ok()??).ok()
 }

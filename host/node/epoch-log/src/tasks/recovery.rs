@@ -13,7 +13,7 @@ use crate::wire::{Envelope, Kind, PROBE_WAIT, RecoveryCall, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_format::fault::{Fault, Reason};
-use mks_logic::cluster::{LEVEL, LOST_RECORDS_LEVEL, Obstacle, RebuildScope, State, Survivor, Survivors};
+use mks_logic::cluster::{LEVEL, Obstacle, RebuildScope, SURVIVOR_REBUILD_LEVEL, State, Survivor, Survivors};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use mks_logic::salvage::Salvage;
@@ -101,7 +101,7 @@ async fn ask(core: &SharedLog, known: &State, node: NodeId) -> Result<Option<(No
     let hears_leader = view.is_some_and(|view| view.has_leader);
     let level = process.release.level;
     let mut lacks = None;
-    if level >= LOST_RECORDS_LEVEL && !hears_leader {
+    if level >= SURVIVOR_REBUILD_LEVEL && !hears_leader {
         let bytes = call(core, known, node, RecoveryCall::Lacks(envelope(core, node, ()))).await?;
         lacks = bytes.map(|bytes| decode("control answer", &bytes)).transpose().map_err(later)?;
     }

@@ -20,6 +20,14 @@ pub const KEEPER_WAIT_MS: u64 = 3_000;
 /// The most earlier runs that a data directory lists.
 const RUNS_MAX: usize = 16;
 
+impl State {
+    /// Whether the starting node `me` need not wait for a hung mark keeper, because the cluster has given up either.
+    #[must_use]
+    pub fn ends_wait_for_keeper(&self, me: NodeId, keeper: NodeId) -> bool {
+        [me, keeper].into_iter().any(|node| self.is_declared_dead(node) || self.removed.contains_key(&node))
+    }
+}
+
 /// How far one run of a node has got on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct DiskMark {

@@ -42,7 +42,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     waits.extend(super::disk::rebuilds::progress(state));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
     // A move keeps its last error until its next attempt.
-    let is_linked = |node| view.peers.iter().any(|peer| peer.node == node && peer.alive && peer.linked);
+    let is_linked = |node| view.peers.iter().any(|peer| peer.node == node && peer.is_reachable());
     let is_current = |error: &MoveError| !matches!(error, MoveError::Unreachable(node) if is_linked(*node));
     let stuck = stuck.filter_map(|one| one.error.filter(is_current).map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
