@@ -7,7 +7,7 @@ mod last_beacon;
 pub(crate) use health::DiskState;
 
 use crate::engine::reclaim::Reclaimer;
-use crate::engine::{Engine, KEYS_END};
+use crate::engine::{Engine, KEY_BYTES_MAX, KEYS_END};
 use crate::files;
 use crate::shadow::{Shadow, ShadowSetup};
 use crate::space::SpaceClass;
@@ -195,7 +195,7 @@ impl<V> GuardedView<'_, V> {
 impl<V: Deref<Target: Read>> Read for GuardedView<'_, V> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.health.check()?;
-        let is_stored_key = !key.is_empty() && key < KEYS_END;
+        let is_stored_key = (1..=KEY_BYTES_MAX).contains(&key.len()) && key < KEYS_END;
         match if is_stored_key { self.view.get(table, key) } else { Ok(None) } {
             Err(StoreError::Corrupt(_)) => self.health.observe(self.view.get(table, key)),
             read => read,
