@@ -67,6 +67,8 @@ fn what_a_release_promised_is_still_true() {
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
                 count += 1;
+                // Empty braces after the name of a metric mean nothing.
+                let line = if kind == "metrics" { line.trim_end_matches("{}") } else { line };
                 if !present.contains(line) && !needs_less(&present, line) {
                     let name = release.file_name().unwrap_or_default().display();
                     broken.push(format!("tests/released/{name}/surface/{kind}.txt:{}: {line}", number + 1));

@@ -160,7 +160,7 @@ fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     let lifted = each(functions, &|function, signature| {
         format!(
             "(func $lifted-{function} {signature} (canon lift (core func $i \"{name}#{function}\")
-             (memory $i \"memory\") (realloc (func $i \"cabi_realloc\"))))\n"
+             (memory (core memory $i \"memory\")) (realloc (core func $i \"cabi_realloc\"))))\n"
         )
     });
     let imports = each(types, &|name, what| {

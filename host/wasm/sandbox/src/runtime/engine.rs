@@ -39,7 +39,7 @@ const INSTANCE_DATA_BYTES_MAX: usize = 4 << 20;
 /// This much of the memory with which a component starts counts for no limit. Python starts with about 13 MiB.
 const INITIAL_BYTES_MAX: usize = 32 << 20;
 /// The text with which a core dump starts in the cause chain of a wasmtime error.
-const DUMP: &str = "wasm coredump";
+const DUMP: &str = "wasm core dump";
 /// Bytes of an instance's memory that stay resident for the next instance. The rest is returned to the OS.
 const KEEP_BYTES: usize = 1 << 20;
 /// The bytes of a WebAssembly table that stay in RAM after a plugin instance is dropped, for reuse by the next
