@@ -73,6 +73,8 @@ pub enum Message {
         tag: Tag,
         /// Another attempt has claimed the id, or may have, at least this many milliseconds ago. `None`: it is granted.
         taken_ms: Option<u64>,
+        /// Whether the owner remembers that other attempt.
+        has_rival: bool,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
     StoreHint {

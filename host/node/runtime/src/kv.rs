@@ -69,9 +69,7 @@ impl KvService {
         let handle = &self.handle;
         let unread = self.unread(&request);
         let caller = Caller::of(&request)?;
-        // Detect a retry: gRPC clients with a retry policy send `grpc-previous-rpc-attempts` from the second attempt
-        // on.
-        let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
+        let retried = is_repeated(request.metadata());
         let timeout = timeout_of(request.metadata());
         let span = handle
             .tracer
@@ -258,5 +256,26 @@ impl Kv for KvService {
         let handle = self.handle.clone();
         let stopping = self.stopping.clone();
         Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
+    }
+}
+
+/// Whether the retry policy of a gRPC client, or Envoy, has sent this call before.
+fn is_repeated(metadata: &tonic::metadata::MetadataMap) -> bool {
+    metadata.contains_key("grpc-previous-rpc-attempts")
+        || metadata.get("x-envoy-attempt-count").is_some_and(|count| count != "1")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_call_is_a_retry_from_its_second_attempt_on() {
+        let headers =
+            [("x-envoy-attempt-count", "1"), ("x-envoy-attempt-count", "2"), ("grpc-previous-rpc-attempts", "1")];
+        let repeated = headers.map(|(name, value)| {
+            let mut metadata = tonic::metadata::MetadataMap::new();
+            metadata.insert(name, value.parse().unwrap());
+            super::is_repeated(&metadata)
+        });
+        assert_eq!(repeated, [false, true, true]);
     }
 }

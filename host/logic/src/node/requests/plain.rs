@@ -48,6 +48,8 @@ pub(crate) struct HeldWrite {
     needed: usize,
     answers: usize,
     grants: usize,
+    /// Whether the request is marked as a retry, or an owner remembers another attempt.
+    has_rival: bool,
     /// From this time on, no other attempt gets a new timestamp, as far as the answers tell.
     quiet_at: MonoUs,
 }
@@ -174,9 +176,20 @@ impl Node {
         let is_long_over = beginning.is_some_and(|beginning| quiet_in_ms(beginning.latest_ms()) == 0);
         let (unanswered, needed) = if is_long_over { (Nodes::new(), 0) } else { self.claim_quorum(&key, &request) };
         let (fence, quiet_at) = (beginning.map(|beginning| beginning.fence), step.now.mono_us + prompt * 1_000);
-        let bytes = request.bytes();
-        let held =
-            HeldWrite { request, key, fence, as_first, unanswered, claims_at, needed, answers: 0, grants: 0, quiet_at };
+        let (bytes, has_rival) = (request.bytes(), request.retried);
+        let held = HeldWrite {
+            request,
+            key,
+            fence,
+            as_first,
+            unanswered,
+            claims_at,
+            needed,
+            answers: 0,
+            grants: 0,
+            has_rival,
+            quiet_at,
+        };
         let tag = self.next_tag();
         self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Held(Box::new(held)) });
         self.advance_held(step, tag);
@@ -223,8 +236,8 @@ impl Node {
         self.ops.hedges.insert((step.now.mono_us + ASK_AGAIN_US, tag));
         for owner in owners {
             if owner == self.view.me {
-                let taken_ms = self.grant(step, (owner, tag), id, is_timed, place);
-                self.on_claimed(step, tag, owner, taken_ms);
+                let answer = self.grant(step, (owner, tag), id, is_timed, place);
+                self.on_claimed(step, tag, owner, answer);
             } else {
                 self.send(step, owner, Message::Claim { tag, id, is_timed, keyspace: place.0, partition: place.1 });
             }
@@ -233,12 +246,19 @@ impl Node {
     }
 
     /// Handles an owner's [answer](Message::Claimed) to a claim.
-    pub(crate) fn on_claimed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, taken_ms: Option<u64>) {
+    pub(crate) fn on_claimed(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        owner: NodeId,
+        (taken_ms, has_rival): (Option<u64>, bool),
+    ) {
         let quiet_after_ms = self.quiet_after_ms();
         let Some(Op { kind: OpKind::Held(held), .. }) = self.ops.get_mut(&tag) else { return };
         let Some(at) = held.unanswered.iter().position(|node| *node == owner) else { return };
         held.unanswered.swap_remove(at);
         held.answers += 1;
+        held.has_rival |= has_rival;
         match taken_ms {
             None => held.grants += 1,
             Some(age_ms) => {
@@ -254,13 +274,13 @@ impl Node {
 
     /// Lets a held write go on as a retry, once no other attempt can get a new timestamp.
     ///
-    /// A first attempt has claimed only because its id is late. Its client either has retried and waits no longer, or
-    /// has a slow clock. In that case it can begin again with a new id, which also succeeds on a busy key.
+    /// A first attempt without a rival has lost its claim only because its id is older than what the owners remember.
+    /// Its client can begin again with a new id, which also succeeds on a busy key.
     fn await_quiet(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Held(held), deadline, .. }) = self.ops.get(&tag) else { return impossible() };
         match held.fence {
             None => self.finish(step, tag, Err(OpError::Overtaken)),
-            Some(_) if !held.request.retried && !held.request.may_be_first => {
+            Some(_) if !held.has_rival && !held.request.may_be_first => {
                 let now_ms = self.view.cluster_time(step.now).unix_ms();
                 self.finish(step, tag, Err(OpError::ClientClock { now_ms }));
             }

@@ -171,6 +171,15 @@ fn a_client_with_a_slow_clock_learns_the_time_if_its_id_is_older_than_the_restar
 }
 
 #[test]
+fn the_unmarked_repeat_of_a_late_attempt_is_a_retry() {
+    let (mut cluster, first) = first_attempt(-3_000);
+    cluster.run(1, first.clone()).unwrap();
+    cluster.run(3, put("later")).unwrap();
+    assert_eq!(wait_for(&mut cluster, 2, first).0, Err(OpError::Overtaken));
+    assert_eq!(values(&cluster), all("later"));
+}
+
+#[test]
 fn a_claim_needs_no_more_owners_than_its_write() {
     let mut cluster = cluster();
     for peer in [2, 3].map(NodeId) {

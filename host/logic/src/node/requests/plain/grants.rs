@@ -71,7 +71,7 @@ impl Node {
         id: RequestId,
         is_timed: bool,
         place: Place,
-    ) -> Option<u64> {
+    ) -> (Option<u64>, bool) {
         let now = step.now.mono_us;
         let made_ms = if is_timed { made_ms(id) } else { None };
         let taken_at = self.grants.claim(claimant, id, made_ms.unwrap_or(0), now);
@@ -81,7 +81,9 @@ impl Node {
         let may_precede = |since: &MonoUs| {
             made_ms.is_some_and(|made_ms| now_ms.saturating_sub((now - since) / 1_000) + early_ms >= made_ms)
         };
-        taken_at.max(self.has_granted_since(place, now).filter(may_precede)).map(|at| (now - at) / 1_000)
+        let taken_at = taken_at.max(self.has_granted_since(place, now).filter(may_precede));
+        let has_rival = self.grants.first.get(&id).is_some_and(|(first, _)| *first != claimant);
+        (taken_at.map(|at| (now - at) / 1_000), has_rival)
     }
 
     /// Since when this process gets the claims for a partition. `None` if no other one has got them recently.
