@@ -1,4 +1,4 @@
-//! Reads the records of a database that fjall can't open, or that has lost writes, straight from its files.
+//! Reads the entries of a database that fjall can't open, or that has lost writes, straight from its files.
 //!
 //! It needs no manifest: it merges all table files and journals, and skips each block or batch that fails its checksum.
 //! So it may return an earlier value of a key, or one that was deleted.
@@ -14,14 +14,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The number of the keyspace that the store creates first.
-const RECORDS: u64 = 1;
 const CACHE_BYTES: u64 = 8 << 20;
 
 type Entries<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
-/// The readable records of a damaged database. Its other tables are empty.
+/// What is readable of a damaged database.
 pub(crate) struct Remains {
+    directory: PathBuf,
+    cut: PathBuf,
+    /// A rebuild reads the records many times, and the other tables rarely.
+    records: Tree,
+}
+
+/// The readable entries of one table.
+struct Tree {
     tables: Vec<lsm_tree::Table>,
     /// The writes of the journals, in the order of a table.
     journaled: Vec<InternalValue>,
@@ -31,7 +37,15 @@ pub(crate) struct Remains {
 impl Remains {
     /// `cut` is the file to which a start has moved the end of the newest journal.
     pub(crate) fn open(directory: &Path, cut: &Path) -> Self {
-        let tree = directory.join("keyspaces").join(RECORDS.to_string());
+        Self { directory: directory.into(), cut: cut.into(), records: Tree::open(directory, cut, Table::Records) }
+    }
+}
+
+impl Tree {
+    fn open(directory: &Path, cut: &Path, table: Table) -> Self {
+        // fjall numbers its keyspaces from 1, and the store creates them in the order of its tables.
+        let keyspace = table as u64 + 1;
+        let tree = directory.join("keyspaces").join(keyspace.to_string());
         let cache = Arc::new(Cache::with_capacity_bytes(CACHE_BYTES));
         let files = Arc::new(DescriptorTable::new(FILES_MAX / 2));
         // Each file counts as a tree of its own, so that the caches can't confuse two files with one id.
@@ -46,21 +60,21 @@ impl Remains {
         };
         let tables = fs::read_dir(tree.join("tables")).into_iter().flatten().flatten().zip(0..).filter_map(open);
         let journals = journal::list(directory).into_iter().flatten().map(|(_, path)| path);
-        let mut journaled = journaled_records(journals);
-        journaled.extend(journaled_records([cut.to_owned()].into_iter()));
+        let mut journaled = journaled_writes(journals, keyspace);
+        journaled.extend(journaled_writes([cut.to_owned()].into_iter(), keyspace));
         journaled.sort_by(|one, other| one.key.cmp(&other.key));
         Self { tables: tables.collect(), journaled, blobs: tree.join("blobs") }
     }
 }
 
-/// The writes to the records in these journals. No checksum covers a sequence number, so they are made to rise.
-fn journaled_records(journals: impl Iterator<Item = PathBuf>) -> Vec<InternalValue> {
+/// The writes to a keyspace in these journals. No checksum covers a sequence number, so they are made to rise.
+fn journaled_writes(journals: impl Iterator<Item = PathBuf>, keyspace: u64) -> Vec<InternalValue> {
     let (mut entries, mut next) = (Vec::new(), 0);
     for bytes in journals.filter_map(|path| fs::read(path).ok()) {
         for (stored, items) in journal::valid_batches(&bytes) {
             let seqno = (stored & journal::SEQNO_MAX).max(next);
             next = seqno + 1;
-            entries.extend(items.filter(|item| item.keyspace == RECORDS).map(|item| match item.value {
+            entries.extend(items.filter(|item| item.keyspace == keyspace).map(|item| match item.value {
                 Some(value) => InternalValue::from_components(item.key, value, seqno, ValueType::Value),
                 None => InternalValue::new_tombstone(item.key, seqno),
             }));
@@ -95,10 +109,17 @@ impl Read for Remains {
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        if table != Table::Records {
-            return Ok(());
-        }
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
+        match table {
+            Table::Records => self.records.scan(start, end, visit),
+            _ => Tree::open(&self.directory, &self.cut, table).scan(start, end, visit),
+        }
+        Ok(())
+    }
+}
+
+impl Tree {
+    fn scan(&self, start: &[u8], end: &[u8], visit: Visit<'_>) {
         let journaled: Entries<'_> = Box::new(self.journaled.iter().cloned().map(Ok));
         let merged = Merger::new(self.tables.iter().map(readable_entries).chain([journaled]).collect());
         let mut decided = None;
@@ -118,6 +139,5 @@ impl Read for Remains {
                 break;
             }
         }
-        Ok(())
     }
 }
