@@ -179,10 +179,12 @@ fn plan_text(plan: &RecoverResponse, copy_of: Option<&String>) -> String {
     let mut lines = Vec::new();
     if plan.is_needed {
         lines.push(format!("Survivors: {}", nodes(&plan.survivors)));
-        lines.push(format!(
-            "Given up: {}. Keep their machines off: together, they would serve clients as a second cluster",
-            nodes(&plan.silent)
-        ));
+        if !plan.silent.is_empty() {
+            lines.push(format!(
+                "Given up: {}. Keep their machines off: together, they would serve clients as a second cluster",
+                nodes(&plan.silent)
+            ));
+        }
         let quorums =
             |all: Option<Quorums>| all.map(|Quorums { n, r, w }| format!("{n}, {r}, {w}")).unwrap_or_default();
         let mut rows = table(&["keyspace", "N, R, W at first", "with enough nodes", "may be missing"]);

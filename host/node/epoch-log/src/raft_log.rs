@@ -57,16 +57,15 @@ impl RaftLog {
     /// # Errors
     /// After a [`StartError`], no task is left running.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
-        let lost_up_to = if options.has_lost_log { restore(&options).await? } else { None };
+        let needs_log = options.has_lost_log && !new_log::is_ordered(options.store.as_ref())?;
+        let lost_up_to = if needs_log { restore(&options).await? } else { None };
         let level = stored_level(options.store.as_ref())?;
         let supported = options.level;
         if level > supported {
             return Err(StartError::OldRelease { level, supported });
         }
-        let stored = Identity::open(options.store.as_ref(), options.node)?;
-        let identity = new_log::install(options.store.as_ref(), stored.clone())?;
-        // A recovery gives up the lost entries of the old log.
-        let lost_up_to = if identity.cluster == stored.cluster { lost_up_to } else { None };
+        let identity = Identity::open(options.store.as_ref(), options.node)?;
+        let identity = new_log::install(options.store.as_ref(), identity)?;
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();

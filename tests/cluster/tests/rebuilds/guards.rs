@@ -131,3 +131,24 @@ async fn a_node_that_was_prepared_for_a_recovery_heals_if_the_majority_returns()
     assert_eq!(ordered.status, 0, "{ordered:?}");
     assert_fails_closed(cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_survivor_follows_the_recovery_that_an_intact_one_begins() {
+    let mut cluster = with_two_copies().await;
+    remove(cluster.node(2), &["store/live/floor", "vote"]);
+    let config = cluster.node(2).config_path().display().to_string();
+    assert_eq!(mks_slow(&["storage", "rebuild", "--lost-majority", "--config", &config]).status, 0);
+    cluster.nodes().take(2).for_each(Node::start);
+    let address = cluster.node(1).client_address().to_string();
+    let plan = || mks_at(&address, &["recover", "--plan"]).text();
+    cluster.eventually("both nodes are survivors", async |_| plan().contains("Survivors: nodes 1, 2")).await;
+    assert!(plan().contains("the latest writes and deletes in") && plan().contains("DATA_LOST"), "{}", plan());
+    let recovered = mks_slow(&["--addr", &address, "recover", "--yes"]);
+    assert_eq!(recovered.status, 0, "{recovered:?}");
+    super::wait_complete(&cluster, 2).await;
+    assert_eq!(mks_at(&address, &["keyspace", "accept-loss", "default"]).status, 0);
+    cluster
+        .eventually("node 2 serves the key", async |cluster| cluster.node(2).client().get_text(KEY).await.is_ok())
+        .await;
+    assert_eq!(cluster.node(2).client().get_text(KEY).await.unwrap().as_deref(), Some(VALUE));
+}

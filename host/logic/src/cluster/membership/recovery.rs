@@ -8,6 +8,7 @@ pub(in crate::cluster) mod survey;
 use super::generation::Generation;
 use super::guards::rebuilds::Rebuild;
 use super::regions::Region;
+use super::tables::Tables;
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::cluster::{Applied, Change, MemberState, RECOVERY_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
@@ -204,7 +205,8 @@ impl State {
         }
     }
 
-    /// The number of partitions of a keyspace in which the members that are lost in `then` were a write quorum.
+    /// The number of partitions of a keyspace in which the members that are lost in `then` were a write quorum,
+    /// or that a damaged survivor puts at risk.
     #[must_use]
     pub fn count_lost_quorums(&self, then: &Self, id: KeyspaceId) -> usize {
         let Some(replication) = self.replication(id) else { return 0 };
@@ -212,7 +214,18 @@ impl State {
         let has_lost_quorum = |partition: &PartitionId| {
             self.all_tables(*partition, replication).any(|tables| lost(tables.old) >= tables.now.w.into())
                 || self.loses_unmerged(then, *partition)
+                || then.merges_damaged_copy(*partition, id)
         };
         self.partitions().filter(has_lost_quorum).count()
+    }
+
+    /// Whether the first state of a recovery leads to a loss, because a damaged survivor takes part in the merge. No
+    /// owner is complete then, so nothing shows which of its records were deleted and purged.
+    #[must_use]
+    pub fn merges_damaged_copy(&self, partition: PartitionId, id: KeyspaceId) -> bool {
+        let is_short = |tables: Tables<'_>| {
+            tables.old.iter().any(|owner| self.is_damaged(*owner, partition)) && self.is_loss(tables, partition, &[])
+        };
+        self.replication(id).is_some_and(|replication| self.all_tables(partition, replication).any(is_short))
     }
 }

@@ -95,6 +95,20 @@ fn a_survivor_that_dies_before_the_merge_causes_a_loss() {
 }
 
 #[test]
+fn the_plan_counts_each_partition_in_which_a_damaged_survivor_leads_to_a_loss() {
+    let mut before = five();
+    before.put_in_doubt(NodeId(2), 99, &RebuildScope::Everything, 1);
+    let mut state = recovered(before.clone(), &[2, 5]);
+    let planned = before.count_lost_quorums(&state, DEFAULT_ID);
+    for node in [2, 5].map(NodeId) {
+        let change = RebuildChange::Fetched { node, id: 99, partitions: state.partitions().collect() };
+        apply(&mut state, &[Entry::Rebuild { change }]);
+    }
+    let lost = state.losses.open[&DEFAULT_ID].partitions.len();
+    assert!(planned >= lost, "{planned} partitions were planned, and {lost} are lost");
+}
+
+#[test]
 fn the_damage_of_the_last_owner_is_a_loss_at_once() {
     let mut state = State { level: LEVEL, ..formed() };
     let (began, waits) = (state.epoch, [PartitionId(1)].into());

@@ -37,6 +37,11 @@ pub(crate) fn order(store: &dyn Store, first: &AppliedState) -> Result<(), Store
     store.apply(vec![put], Durability::Sync)
 }
 
+/// Whether an earlier process has left an order, which replaces the whole log.
+pub(crate) fn is_ordered(store: &dyn Store) -> Result<bool, StoreError> {
+    Ok(store.get(Table::Meta, KEY.as_bytes())?.is_some())
+}
+
 /// Carries out the order of an earlier process, if there is one. After a crash in between, it does all steps again.
 pub(crate) fn install(store: &dyn Store, identity: Identity) -> Result<Identity, StoreError> {
     let Some(bytes) = store.get(Table::Meta, KEY.as_bytes())? else { return Ok(identity) };

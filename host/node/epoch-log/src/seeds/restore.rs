@@ -48,6 +48,8 @@ pub(crate) async fn restore(options: &Options) -> Result<Option<LogId>, StartErr
         Some(alone) if addresses.is_empty() => alone,
         Some(alone) => timeout(LEADER_WAIT, ask_leader(options, addresses, cluster)).await.unwrap_or(Ok(alone))?,
     };
+    // After a recovery, the votes and the entries of the old log bind nobody.
+    let own_vote = own_vote.filter(|_| cluster == Some(copy.applied.state.log_id()));
     let Acknowledged { vote, last_log } = acknowledged.merged(own_vote.unwrap_or_default());
     // With a committed vote for itself, the node would go on as the leader of that term.
     copy.restore(options.store.as_ref(), Vote { committed: false, ..vote })?;
@@ -106,7 +108,7 @@ pub fn assume_vote(directory: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks until a node of `cluster` gives a permit.
+/// Asks until a node of the log `cluster`, or of a later one, gives a permit.
 async fn ask_leader(
     options: &Options,
     mut addresses: BTreeSet<String>,
@@ -126,7 +128,11 @@ async fn ask_leader(
             Ok(Permit::Given { state, acknowledged }) => {
                 let applied = AppliedState::decode(&state).map_err(|error| StartError::Raft(error.to_string()))?;
                 return match (cluster, applied.state.log_id()) {
-                    (Some(ours), theirs) if ours != theirs => Err(StartError::OtherCluster { address, ours, theirs }),
+                    (Some(ours), theirs)
+                        if ours != theirs && !applied.state.generation.earlier_logs.contains(&ours) =>
+                    {
+                        Err(StartError::OtherCluster { address, ours, theirs })
+                    }
                     _ => Ok((LogCopy { applied, entries: Vec::new() }, acknowledged)),
                 };
             }

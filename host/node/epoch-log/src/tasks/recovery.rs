@@ -169,6 +169,7 @@ pub(crate) async fn recover(
         Err(obstacle @ Obstacle::HearsLeader(_)) => return Err(later(obstacle)),
     }
     let (mut recovered, entry) = survivors.recovery(&state, random_id().map_err(later)?, clock);
+    let state = Arc::new(recovered.clone());
     let applied =
         tokio::task::spawn_blocking(move || recovered.apply(&entry.signed(who, wall_ms())).map(|_| recovered));
     let recovered = Arc::new(applied.await.map_err(later)??);

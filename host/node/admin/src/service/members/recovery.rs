@@ -70,6 +70,13 @@ fn describe(before: &State, after: &State, id: KeyspaceId, keyspace: &Keyspace) 
 /// What a recovery means beyond the keys that may be missing.
 fn notes(before: &State, after: &State) -> Vec<String> {
     let mut notes = Vec::new();
+    if after.keyspaces.keys().any(|id| after.partitions().any(|partition| after.merges_damaged_copy(partition, *id))) {
+        notes.push(
+            "A survivor has a damaged store, so deleted keys may return. Its keyspaces get DATA_LOST, and refuse \
+             quorum reads until you restore them or run `mks keyspace accept-loss`"
+                .to_owned(),
+        );
+    }
     let is_hit = |(id, keyspace): &(&KeyspaceId, &Keyspace)| {
         keyspace.is_linearizable() && before.count_lost_quorums(after, **id) > 0
     };

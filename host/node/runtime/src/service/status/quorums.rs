@@ -40,7 +40,10 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
                 voters is up. Requests for data need no leader";
     let missing = is_ready.then(|| missing_owners_warning(state, handle.node, &reached)).flatten();
-    let steps = vec!["Start the voters that are down. If most are lost for good: mks recover --plan".to_owned()];
+    let steps = vec![
+        "Start the voters that are down. If most are lost for good, or have lost their epoch log: mks recover --plan"
+            .to_owned(),
+    ];
     missing
         .into_iter()
         .chain(no_leader.then(|| Warning { steps, ..Code::NoLeader.warn(text, "mks node list") }))
