@@ -38,6 +38,6 @@ cmd_plugins() {
   need_toolchain
   build_mks dev
   # Lists the components that the binary embeds. If several builds exist, only the latest file of each name is listed.
-  find "$(built_in dev)"/build/mks-builtin-*/out -name '*.wasm' -printf '%T@ %8s bytes  %p\n' | sort -rn |
+  find "$(built_in dev)"/build/mks-builtin/*/out -name '*.wasm' -printf '%T@ %8s bytes  %p\n' | sort -rn |
     awk -F/ '!seen[$NF]++ { sub(/^[^ ]+ /, ""); print }'
 }

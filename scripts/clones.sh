@@ -16,11 +16,10 @@ has_same_sources() {
 reuse_build_of() {
   local path rules
   git ls-tree -r -t -z --name-only HEAD | while IFS= read -r -d '' path; do touch -h -r "$1/$path" "$path"; done
-  for rules in "$CARGO_TARGET_DIR"/debug/deps/*.d; do
+  for rules in "$CARGO_TARGET_DIR"/debug/build/mks-*/*/out/*.d; do
     grep -qs '^# env-dep:CARGO_MANIFEST_DIR=' "$rules" || continue
     grep -qF "env-dep:CARGO_MANIFEST_DIR=$PWD/" "$rules" && continue
-    rules=${rules%.d}
-    rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/mks-*"${rules##*-}"
+    rm -rf "${rules%/out/*}/fingerprint"
   done
 }
 
@@ -38,7 +37,7 @@ forget_other_clone() {
   fi
   if [ "$last" != "$PWD" ] || [ -e "$mixed" ]; then
     step "another clone has built, so the project's crates are compiled again"
-    find "$CARGO_TARGET_DIR" -maxdepth 5 -name released -prune -o -path '*/.fingerprint/mks-*' -prune -exec rm -r {} +
+    find "$CARGO_TARGET_DIR" -maxdepth 7 -name released -prune -o -path '*/build/mks-*/fingerprint' -prune -exec rm -r {} +
   fi
   rm -f "$mixed"
   echo "$PWD" >"$marker"

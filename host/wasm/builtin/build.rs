@@ -106,8 +106,8 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
 /// Each clone of the repository gets its own, unless the build also compiles the standard library (`builds_std`).
 /// Sharing one directory then avoids compiling it repeatedly.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
-    // Cargo sets `OUT_DIR` to <target>/<profile>/build/<package>/out, so the target directory is four levels up.
-    let shared_dir = out.ancestors().nth(4).unwrap_or(out).join(BUILD_FOLDER);
+    // Cargo sets `OUT_DIR` to <target>/<profile>/build/<package>/<hash>/out, so the target directory is five levels up.
+    let shared_dir = out.ancestors().nth(5).unwrap_or(out).join(BUILD_FOLDER);
     let mut clone = DefaultHasher::new();
     root.hash(&mut clone);
     if builds_std { shared_dir } else { shared_dir.join(format!("{:016x}", clone.finish())) }

@@ -35,9 +35,7 @@ pub fn mks_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("MKS_BIN") {
         return path.into();
     }
-    let test = std::env::current_exe().expect("a running test has a path");
-    // target/debug/deps/cluster-0123 -> target/debug/mks
-    let beside = test.ancestors().nth(2).expect("cargo puts test binaries two directories deep").join("mks");
+    let beside = crate::shared::profile_directory().join("mks");
     assert!(beside.is_file(), "there is no {}: run ./dev test, or name a binary in MKS_BIN", beside.display());
     beside
 }

@@ -23,12 +23,17 @@ pub struct SharedFolder {
     _lock: File,
 }
 
+/// The directory of the running test's profile, such as `target/debug`.
+pub(crate) fn profile_directory() -> PathBuf {
+    let test = env::current_exe().expect("a running test has a path");
+    test.ancestors().nth(5).expect("tests are in target/PROFILE/build/PACKAGE/HASH/out").to_owned()
+}
+
 impl SharedFolder {
     /// Waits until no other test has the folder `name`.
     #[must_use]
     pub fn lock(name: &str) -> Self {
-        let test = env::current_exe().expect("a running test has a path");
-        let all = test.ancestors().nth(3).expect("tests are in target/PROFILE/deps").join("tmp/shared");
+        let all = profile_directory().with_file_name("tmp").join("shared");
         fs::create_dir_all(&all).expect("the build directory is writable");
         let lock = File::create(all.join(format!("{name}.lock"))).expect("the build directory is writable");
         lock.lock().expect("the build directory supports locks");
