@@ -58,10 +58,10 @@ impl Node {
                 self.serve_dedup(step, from, tag, DedupAsk { key, id, claim, epoch });
             }
             Message::Claim { tag, id, is_timed, keyspace, partition } => {
-                let (taken_ms, has_rival) = self.grant(step, (from, tag), id, is_timed, (keyspace, partition));
-                self.send(step, from, Message::Claimed { tag, taken_ms, has_rival });
+                let answer = self.grant(step, (from, tag), id, is_timed, (keyspace, partition));
+                self.send(step, from, Message::Claimed { tag, answer });
             }
-            Message::Claimed { tag, taken_ms, has_rival } => self.on_claimed(step, tag, from, (taken_ms, has_rival)),
+            Message::Claimed { tag, answer } => self.on_claimed(step, tag, from, answer),
             Message::Written { tag, outcome } => self.on_written(step, tag, from, &outcome),
             Message::Found { tag, outcome } if self.scrub.is_fetching(tag) => {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.on_answer(cx, neighbors, tag, from, outcome));

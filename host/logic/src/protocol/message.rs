@@ -69,13 +69,7 @@ pub enum Message {
         partition: PartitionId,
     },
     /// The answer to [`Message::Claim`].
-    Claimed {
-        tag: Tag,
-        /// Another attempt has claimed the id, or may have, at least this many milliseconds ago. `None`: it is granted.
-        taken_ms: Option<u64>,
-        /// Whether the owner remembers that other attempt.
-        has_rival: bool,
-    },
+    Claimed { tag: Tag, answer: ClaimAnswer },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
     StoreHint {
         tag: Tag,
@@ -186,6 +180,15 @@ impl Message {
             Self::Relay { .. } | Self::Claim { .. } => false,
         }
     }
+}
+
+/// What an owner knows of other attempts with the request id of a [`Message::Claim`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClaimAnswer {
+    /// Another attempt has claimed the id, or may have, at least this many milliseconds ago. `None`: it is granted.
+    pub taken_ms: Option<u64>,
+    /// Whether the owner remembers that other attempt.
+    pub has_rival: bool,
 }
 
 /// How much of a record a read returns.

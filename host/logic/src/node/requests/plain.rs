@@ -16,7 +16,7 @@ use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::error::OpError;
-use crate::protocol::message::{Message, Tag};
+use crate::protocol::message::{ClaimAnswer, Message, Tag};
 use crate::protocol::operation::Operation;
 use crate::protocol::reach::Reach;
 use crate::protocol::request::{Request, Turn};
@@ -246,20 +246,14 @@ impl Node {
     }
 
     /// Handles an owner's [answer](Message::Claimed) to a claim.
-    pub(crate) fn on_claimed(
-        &mut self,
-        step: &mut Step<'_>,
-        tag: Tag,
-        owner: NodeId,
-        (taken_ms, has_rival): (Option<u64>, bool),
-    ) {
+    pub(crate) fn on_claimed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, answer: ClaimAnswer) {
         let quiet_after_ms = self.quiet_after_ms();
         let Some(Op { kind: OpKind::Held(held), .. }) = self.ops.get_mut(&tag) else { return };
         let Some(at) = held.unanswered.iter().position(|node| *node == owner) else { return };
         held.unanswered.swap_remove(at);
         held.answers += 1;
-        held.has_rival |= has_rival;
-        match taken_ms {
+        held.has_rival |= answer.has_rival;
+        match answer.taken_ms {
             None => held.grants += 1,
             Some(age_ms) => {
                 held.quiet_at = held.quiet_at.max(step.now.mono_us + quiet_after_ms.saturating_sub(age_ms) * 1_000);

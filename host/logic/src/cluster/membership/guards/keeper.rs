@@ -21,7 +21,8 @@ pub const KEEPER_WAIT_MS: u64 = 3_000;
 const RUNS_MAX: usize = 16;
 
 impl State {
-    /// Whether the starting node `me` need not wait for a hung mark keeper, because the cluster has given up either.
+    /// Whether the starting node `me` may stop waiting for a hung mark keeper. That is so if one of the two nodes was
+    /// declared dead or removed.
     #[must_use]
     pub fn ends_wait_for_keeper(&self, me: NodeId, keeper: NodeId) -> bool {
         [me, keeper].into_iter().any(|node| self.is_declared_dead(node) || self.removed.contains_key(&node))

@@ -7,7 +7,7 @@ use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::MonoUs;
 use crate::model::trail::CLIENT_CLOCK_ERROR_MS;
 use crate::node::{Node, Step};
-use crate::protocol::message::Tag;
+use crate::protocol::message::{ClaimAnswer, Tag};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 
@@ -17,6 +17,16 @@ const CLAIMABLE_US: MonoUs = 3 * CLIENT_CLOCK_ERROR_MS * 1_000;
 /// An attempt: its coordinator, and its tag there.
 type Claimant = (NodeId, Tag);
 type Place = (KeyspaceId, PartitionId);
+
+/// Whether an attempt is the first to claim its id.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Claim {
+    First,
+    /// Another attempt has claimed the id at this time.
+    Taken(MonoUs),
+    /// Another attempt may have claimed the id up to this time, and the table has forgotten it.
+    Unknown(MonoUs),
+}
 
 /// The request ids that this owner has granted. A full table forgets the oldest.
 #[derive(Debug)]
@@ -43,12 +53,12 @@ impl Grants {
         self.former.push_back((Arc::clone(state), now));
     }
 
-    /// Records a claim. Returns when another attempt has claimed the id, or may have.
-    fn claim(&mut self, claimant: Claimant, id: RequestId, made_ms: u64, now: MonoUs) -> Option<MonoUs> {
+    /// Records a claim.
+    fn claim(&mut self, claimant: Claimant, id: RequestId, made_ms: u64, now: MonoUs) -> Claim {
         let (forgotten_ms, forgotten_at) = self.forgotten;
-        let may_be_forgotten = (1..=forgotten_ms).contains(&made_ms).then_some(forgotten_at);
+        let unrivaled = if (1..=forgotten_ms).contains(&made_ms) { Claim::Unknown(forgotten_at) } else { Claim::First };
         if let Some((first, at)) = self.first.get(&id) {
-            return if *first == claimant { may_be_forgotten } else { Some(*at) };
+            return if *first == claimant { unrivaled } else { Claim::Taken(*at) };
         }
         self.first.insert(id, (claimant, now));
         self.order.push_back((id, made_ms));
@@ -58,12 +68,12 @@ impl Grants {
         {
             self.forgotten = (forgotten_ms.max(oldest_ms), at);
         }
-        may_be_forgotten
+        unrivaled
     }
 }
 
 impl Node {
-    /// Serves a claim. Returns [the answer](crate::protocol::message::Message::Claimed).
+    /// Serves the claim of a request id.
     pub(crate) fn grant(
         &mut self,
         step: &Step<'_>,
@@ -71,10 +81,14 @@ impl Node {
         id: RequestId,
         is_timed: bool,
         place: Place,
-    ) -> (Option<u64>, bool) {
+    ) -> ClaimAnswer {
         let now = step.now.mono_us;
         let made_ms = if is_timed { made_ms(id) } else { None };
-        let taken_at = self.grants.claim(claimant, id, made_ms.unwrap_or(0), now);
+        let (taken_at, has_rival) = match self.grants.claim(claimant, id, made_ms.unwrap_or(0), now) {
+            Claim::First => (None, false),
+            Claim::Taken(at) => (Some(at), true),
+            Claim::Unknown(at) => (Some(at), false),
+        };
         // No coordinator claims an id long before its time.
         let early_ms = PROMPT_MS + self.view.limits.clock_offset_max_ms;
         let now_ms = self.view.cluster_time(step.now).unix_ms();
@@ -82,8 +96,7 @@ impl Node {
             made_ms.is_some_and(|made_ms| now_ms.saturating_sub((now - since) / 1_000) + early_ms >= made_ms)
         };
         let taken_at = taken_at.max(self.has_granted_since(place, now).filter(may_precede));
-        let has_rival = self.grants.first.get(&id).is_some_and(|(first, _)| *first != claimant);
-        (taken_at.map(|at| (now - at) / 1_000), has_rival)
+        ClaimAnswer { taken_ms: taken_at.map(|at| (now - at) / 1_000), has_rival }
     }
 
     /// Since when this process gets the claims for a partition. `None` if no other one has got them recently.
@@ -114,14 +127,14 @@ mod tests {
     fn an_id_is_granted_to_its_first_claimant_only() {
         let mut grants = Grants::new(8);
         let answers = [(FIRST, 10), (SECOND, 20), (FIRST, 30)].map(|(by, now)| grants.claim(by, 7, 500, now));
-        assert_eq!(answers, [None, Some(10), None]);
+        assert_eq!(answers, [Claim::First, Claim::Taken(10), Claim::First]);
     }
 
     #[test]
     fn a_full_table_grants_only_ids_that_are_younger_than_those_it_has_forgotten() {
         let mut grants = Grants::new(1);
-        assert_eq!([grants.claim(FIRST, 1, 500, 10), grants.claim(FIRST, 2, 600, 20)], [None, None]);
-        assert_eq!(grants.claim(SECOND, 1, 500, 30), Some(10));
-        assert_eq!(grants.claim(SECOND, 3, 700, 40), None);
+        assert_eq!([grants.claim(FIRST, 1, 500, 10), grants.claim(FIRST, 2, 600, 20)], [Claim::First; 2]);
+        assert_eq!(grants.claim(SECOND, 1, 500, 30), Claim::Unknown(10));
+        assert_eq!(grants.claim(SECOND, 3, 700, 40), Claim::First);
     }
 }

@@ -17,7 +17,7 @@ use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::port::Durability;
-use mks_logic::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use mks_logic::protocol::message::{ClaimAnswer, Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::{self as wire, PeerKey, PeerMessage, found, written};
@@ -42,7 +42,9 @@ pub fn to_wire(message: Message) -> PeerMessage {
             let (request_id, partition) = (Bytes::copy_from_slice(&id.to_be_bytes()), partition.0.into());
             (tag, Body::Claim(wire::Claim { request_id, timed: is_timed, keyspace: keyspace.0, partition }))
         }
-        Message::Claimed { tag, taken_ms, has_rival } => (tag, Body::Claimed(wire::Claimed { taken_ms, has_rival })),
+        Message::Claimed { tag, answer: ClaimAnswer { taken_ms, has_rival } } => {
+            (tag, Body::Claimed(wire::Claimed { taken_ms, has_rival }))
+        }
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
             let record = Record::of(version).with_superseded(&superseded).encode();
             let sync = durability == Durability::Sync;
@@ -128,7 +130,9 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
         Body::Claim(claim) => claim_from_wire(tag, &claim),
-        Body::Claimed(wire::Claimed { taken_ms, has_rival }) => Ok(Message::Claimed { tag, taken_ms, has_rival }),
+        Body::Claimed(wire::Claimed { taken_ms, has_rival }) => {
+            Ok(Message::Claimed { tag, answer: ClaimAnswer { taken_ms, has_rival } })
+        }
         Body::Written(written) => Ok(Message::Written { tag, outcome: written_from_wire(written)? }),
         Body::Read(read) if read.receipt.is_some() => {
             let id = ReceiptId(read.receipt.unwrap_or_default());
@@ -325,8 +329,8 @@ mod tests {
         [
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: None },
             Message::Claim { tag, id: 7 << 76, is_timed: true, keyspace: KeyspaceId(2), partition: PartitionId(3) },
-            Message::Claimed { tag, taken_ms: Some(0), has_rival: true },
-            Message::Claimed { tag, taken_ms: None, has_rival: false },
+            Message::Claimed { tag, answer: ClaimAnswer { taken_ms: Some(0), has_rival: true } },
+            Message::Claimed { tag, answer: ClaimAnswer { taken_ms: None, has_rival: false } },
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: Some(Epoch(3)) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(None) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(Some(known)) },
