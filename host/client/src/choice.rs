@@ -3,6 +3,7 @@
 
 use crate::client::{Client, Retry};
 use crate::error::{Change, Error};
+use crate::transport::budget::Retries;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::Link;
@@ -45,6 +46,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) operation: &'a Operation,
     pub(crate) deadline: Option<Duration>,
     pub(crate) links: &'a [&'a Link],
+    pub(crate) retries: &'a Retries<'a>,
     /// The request id, if the caller has chosen it.
     pub(crate) caller_id: Option<&'a [u8]>,
     /// Whether this is a write whose keyspace may be neither linearizable nor causal.

@@ -3,6 +3,7 @@
 
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
 use crate::queues::Queues;
+use crate::transport::budget::{Retries, RetryBudget, Strain};
 use crate::transport::clock::ClusterClock;
 use crate::transport::connect::{
     ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
@@ -63,6 +64,7 @@ pub struct Client {
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) cached: Arc<CachedConnection>,
     pub(crate) seeds: Arc<Seeds>,
+    pub(crate) budget: Arc<RetryBudget>,
     pub(crate) hedging: Arc<Hedging>,
     pub(crate) sent_ids: Arc<SentIds>,
     /// The region that the user has chosen, or empty.
@@ -101,6 +103,7 @@ impl Client {
             clock: Arc::default(),
             cached: Arc::default(),
             seeds: Arc::default(),
+            budget: Arc::default(),
             hedging: Arc::default(),
             sent_ids: Arc::default(),
             configured_region: String::new(),
@@ -328,9 +331,25 @@ impl Client {
     }
 
     /// Sends a request with failover: to `links` first, then to the node that answered last, then to all other
-    /// addresses. It asks each node once and never pauses, so callers decide whether to try again later.
+    /// addresses. It asks each node at most once, so callers decide whether to try again later.
     pub(crate) async fn dispatch<T, F>(
         &self,
+        retry: Retry,
+        change: Change,
+        deadline: Option<Duration>,
+        links: &[&Link],
+        ask: impl Fn(&str, Channel) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.dispatch_round(&self.budget.begin_call(deadline), retry, change, deadline, links, ask).await
+    }
+
+    /// Like [`Self::dispatch`], as one round of the call that `retries` belongs to.
+    pub(crate) async fn dispatch_round<T, F>(
+        &self,
+        retries: &Retries<'_>,
         retry: Retry,
         change: Change,
         deadline: Option<Duration>,
@@ -363,6 +382,14 @@ impl Client {
             if let Some(status) = &status {
                 if let Some(attempt) = failover_attempt(address, status) {
                     search.tries.push(attempt);
+                    let strain = Strain::of_status(status);
+                    self.budget.note(strain);
+                    if let Some(strain) = strain
+                        && search.has_more()
+                        && !retries.wait_after(strain).await
+                    {
+                        break;
+                    }
                     continue;
                 }
                 if !is_connection_lost(status) {

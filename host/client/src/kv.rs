@@ -5,6 +5,7 @@ use crate::client::{Client, Retry, timeout_of};
 use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
+use crate::transport::budget::{DEFAULT_PATIENCE, Retries};
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
@@ -12,9 +13,8 @@ use crate::transport::operation::{
     fill_options, has_condition, keys_of, mismatch, names_region, read_options, write_options,
 };
 use crate::transport::overruled;
-use crate::transport::routes::KeyspaceKind;
+use crate::transport::routes::{KeyspaceKind, Routes};
 use bytes::Bytes;
-use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
@@ -27,6 +27,17 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tonic::Code;
+
+/// What all rounds of a read or a write have in common.
+#[derive(Clone, Copy, Debug)]
+struct Call<'a> {
+    retry: Retry,
+    deadline: Option<Duration>,
+    kind: Option<KeyspaceKind>,
+    /// The request id, if the caller has chosen it.
+    caller_id: Option<&'a [u8]>,
+    retries: &'a Retries<'a>,
+}
 
 impl Client {
     /// Stores a value.
@@ -171,11 +182,19 @@ impl Client {
             if let Some(token) = &session {
                 request.options.get_or_insert_default().session = Bytes::clone(token);
             }
-            let ask = |mut kv: KvClient<Channel>| {
+            let ask = |_: &str, channel: Channel| {
                 let request = request.clone();
-                async move { kv.get_many(request).await }
+                async move { kv_client(channel).get_many(request).await }
             };
-            let got = self.kv(Retry::Read, deadline, ask).await?;
+            let retries = self.budget.begin_call(deadline);
+            let routes = self.routes();
+            let got = loop {
+                let links = self.choose(routes.as_deref(), Needs::default()).await;
+                match self.dispatch_round(&retries, Retry::Read, Change::Data, deadline, &links, ask).await {
+                    Err(error) if retries.wait_for_next_round(&error).await => {}
+                    result => break result?,
+                }
+            };
             if !(1..=request.keys.len()).contains(&got.results.len()) {
                 return Err(mismatch().into());
             }
@@ -360,36 +379,15 @@ impl Client {
             self.name_write_region(options);
             caller_id = Some(options.request_id.clone()).filter(|id| !id.is_empty());
         }
-        let needs = Needs {
-            key: keys_of(&operation).next(),
-            caller_id: caller_id.as_deref(),
-            is_linearizable: kind == Some(KeyspaceKind::Linearizable),
-            is_hedged: retry == Retry::Read,
-        };
-        let links = self.choose(routes.as_deref(), needs).await;
-        let resends = retry == Retry::Write || needs.is_linearizable;
-        if let Some(options) = write_options(&mut operation).filter(|_| !resends && caller_id.is_none()) {
-            self.clock.stamp().put_into(options);
-        }
-        let plan = Plan {
-            operation: &operation,
-            deadline,
-            links: &links,
-            caller_id: caller_id.as_deref(),
-            may_be_plain: retry == Retry::Write && kind != Some(KeyspaceKind::Linearizable),
-            is_idempotent: self.is_idempotent && retry == Retry::Write && !has_condition(&operation),
-        };
-        let attempts = pin!(async {
-            match kind {
-                _ if retry == Retry::Write => self.call_write(plan).await,
-                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_resending(plan, None)).await,
-                Some(KeyspaceKind::Plain) => self.call_in_turn(retry, plan).await,
-                None => Box::pin(self.call_unknown(retry, plan)).await,
+        // Only the client's own request ids are renewed between rounds, and nodes refuse one that is too old.
+        let patience = if caller_id.is_some() { deadline.map(|time| time.min(DEFAULT_PATIENCE)) } else { deadline };
+        let retries = self.budget.begin_call(patience);
+        let call = Call { retry, deadline, kind, caller_id: caller_id.as_deref(), retries: &retries };
+        let answer = loop {
+            match self.call_round(call, routes.as_deref(), &mut operation).await {
+                Err(error) if retries.wait_for_next_round(&error).await => {}
+                result => break result?,
             }
-        });
-        let answer = match links.first_chunk() {
-            Some(pair) if retry == Retry::Read => self.hedging.read(&operation, *pair, attempts).await?,
-            _ => attempts.await?,
         };
         self.clock.note_written(&answer);
         if kind.is_none() {
@@ -408,6 +406,50 @@ impl Client {
         Ok(answer)
     }
 
+    /// Ranks the nodes, and asks each of them at most once. No earlier round of the call has changed anything.
+    async fn call_round(
+        &self,
+        call: Call<'_>,
+        routes: Option<&Routes>,
+        operation: &mut Operation,
+    ) -> Result<Answer, Error> {
+        let Call { retry, deadline, kind, caller_id, retries } = call;
+        let needs = Needs {
+            key: keys_of(operation).next(),
+            caller_id,
+            is_linearizable: kind == Some(KeyspaceKind::Linearizable),
+            is_hedged: retry == Retry::Read,
+        };
+        let links = self.choose(routes, needs).await;
+        let resends = retry == Retry::Write || needs.is_linearizable;
+        if let Some(options) = write_options(operation).filter(|_| !resends && caller_id.is_none()) {
+            self.clock.stamp().put_into(options);
+        }
+        let plan = Plan {
+            operation,
+            deadline,
+            links: &links,
+            retries,
+            caller_id,
+            may_be_plain: retry == Retry::Write && kind != Some(KeyspaceKind::Linearizable),
+            is_idempotent: self.is_idempotent && retry == Retry::Write && !has_condition(operation),
+        };
+        let attempts = pin!(async {
+            match kind {
+                _ if retry == Retry::Write => self.call_write(plan).await,
+                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_resending(plan, None)).await,
+                Some(KeyspaceKind::Plain) => self.call_in_turn(retry, plan).await,
+                None => Box::pin(self.call_unknown(retry, plan)).await,
+            }
+        });
+        match links.first_chunk() {
+            Some(pair) if retry == Retry::Read => {
+                self.hedging.read(&self.budget, plan.operation, *pair, attempts).await
+            }
+            _ => attempts.await,
+        }
+    }
+
     /// Sends a read or an operation of a data type to one node after the other.
     async fn call_in_turn(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
         let was_sent = AtomicBool::new(false);
@@ -419,7 +461,7 @@ impl Client {
             self.sent_ids.record(plan.caller_id, address);
             send_over(link_to(plan.links, address), operation, channel)
         };
-        self.dispatch(retry, Change::Data, plan.deadline, plan.links, attempt).await
+        self.dispatch_round(plan.retries, retry, Change::Data, plan.deadline, plan.links, attempt).await
     }
 
     /// Like [`Self::call_in_turn`], for a keyspace that may be linearizable. Asks the cluster for that only if the

@@ -3,12 +3,14 @@
 use crate::choice::Needs;
 use crate::client::{Client, Retry};
 use crate::error::{Attempt, Change, Error, is_unfinished};
+use crate::transport::budget::with_jitter;
 use crate::transport::connect::{kv_client, root_cause};
 use crate::transport::credentials::Channel;
 use bytes::Bytes;
+use mks_pacing::Backoff;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::{Response, Status, Streaming};
@@ -16,6 +18,8 @@ use tonic::{Response, Status, Streaming};
 /// How long the client tries to reopen a broken stream, and the pause between two attempts.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// After `BUSY`, these pauses replace `RETRY_PAUSE`.
+const BUSY_BACKOFF: Backoff = Backoff::new(RETRY_PAUSE, Duration::from_millis(500));
 
 impl Client {
     /// Reads all pages of a range. The `limit` of the request is that of one page.
@@ -146,6 +150,7 @@ impl<T> ResumingStream<T> {
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
     {
         let mut failing_since = None;
+        let mut backoff = BUSY_BACKOFF;
         loop {
             let received = match &mut self.open {
                 Some((stream, address)) => receive(stream).await.map_err(|status| stream_error(address, status)),
@@ -159,7 +164,8 @@ impl<T> ResumingStream<T> {
             if !waits {
                 return received;
             }
-            sleep(RETRY_PAUSE).await;
+            let is_busy = error.reason() == "BUSY";
+            sleep(if is_busy { with_jitter(backoff.next_pause()) } else { RETRY_PAUSE }).await;
         }
     }
 
@@ -202,6 +208,8 @@ impl<T> ResumingStream<T> {
         };
         self.open = Some(open);
         self.has_begun = true;
+        // Other calls must not use up the retries with which the stream resumes.
+        self.client.budget = Arc::default();
         Ok(first)
     }
 }

@@ -10,6 +10,7 @@ use crate::message::request::{delete_if_request, get_request, if_absent, if_revi
 use crate::message::request_id::request_id;
 use bytes::Bytes;
 use mks_proto::v1::{ErrorDetail, Key, PutIfRequest, PutRequest, Version, WriteOptions, WriteResponse};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::Code;
@@ -49,6 +50,8 @@ impl Lease {
         // Requests of one session run one after the other, and a renewal must not wait for the holder's own requests.
         let mut client = client.clone();
         client.session = None;
+        // The holder's other calls must not use up the retries of a renewal.
+        client.budget = Arc::default();
         Self {
             _registration: client.leases.subscribe(),
             client,
@@ -223,7 +226,7 @@ pub(crate) fn client_error(code: Code, reason: &str, message: String) -> Error {
 }
 
 /// 64 random bits, which are the last ones of a new request id.
-pub(crate) fn random() -> u64 {
+fn random() -> u64 {
     request_id().last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 

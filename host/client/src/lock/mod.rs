@@ -7,8 +7,9 @@ pub use lease::LOCK_TTL_MIN;
 
 use crate::client::Client;
 use crate::error::{Error, LOCK_LOST};
+use crate::transport::budget::with_jitter;
 use boot_clock::{now, sleep_until};
-use lease::{Lease, check_ttl, client_error, random};
+use lease::{Lease, check_ttl, client_error};
 use mks_pacing::Backoff;
 use mks_proto::v1::Key;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -277,11 +278,6 @@ impl Client {
     pub async fn wait_for_releases(&self) {
         self.leases.closed().await;
     }
-}
-
-/// A random time between half of `pause` and all of it.
-fn with_jitter(pause: Duration) -> Duration {
-    pause / 2 + pause * u32::from(random().to_le_bytes()[0]) / 512
 }
 
 #[cfg(test)]

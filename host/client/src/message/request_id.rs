@@ -27,7 +27,7 @@ pub(crate) fn unix_ms() -> u64 {
 }
 
 /// Returns 128 random bits, taken from the random seeds of the standard library's hashers.
-fn random() -> u128 {
+pub(crate) fn random() -> u128 {
     let half = || u128::from(RandomState::new().build_hasher().finish());
     half() << 64 | half()
 }

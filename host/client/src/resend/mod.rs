@@ -16,10 +16,12 @@ use crate::error::{
     Attempt, CLIENT_CLOCK, CONDITION_FAILED, Change, Error, NOT_UPGRADED, OUTCOME_UNKNOWN, allows_failover,
     is_unfinished, may_have_happened,
 };
+use crate::transport::budget::Strain;
 use crate::transport::clock::Stamp;
 use crate::transport::connect::{NodeSearch, is_connection_lost};
-use crate::transport::link::error_of;
+use crate::transport::link::{Link, error_of, link_to};
 use crate::transport::operation::{mismatch, write_options};
+use crate::transport::speed::State;
 use attempt::{Node, RETRY_HOLD_MS};
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
@@ -31,13 +33,15 @@ use remainder::Remainder;
 use std::future::Pending;
 use std::pin::{Pin, pin};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 
 /// If a node has not answered after this time, the client also asks the next one.
 const OVERLAP_AFTER: Duration = Duration::from_secs(1);
 /// A plain write gets this much more time for each byte, so that a slow link does not carry a large one several times.
 const OVERLAP_PER_BYTE: Duration = Duration::from_micros(2);
+/// An overlap that the retry budget has refused is considered again after this time.
+const OVERLAP_RETRY_AFTER: Duration = Duration::from_millis(250);
 /// The maximum number of attempts, not counting those that a node declined without doing anything.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -192,6 +196,14 @@ fn is_unfinished_item(item: &BatchResult, is_retry: bool) -> bool {
     error_of(item).is_some_and(|detail| is_unfinished(detail) || is_retry && allows_failover(detail))
 }
 
+fn strain_of(result: &Result<Answer, Status>) -> Option<Strain> {
+    match result {
+        Ok(Answer::Batch(batch)) => batch.results.iter().filter_map(error_of).filter_map(Strain::of).max(),
+        Ok(_) => None,
+        Err(status) => Strain::of_status(status),
+    }
+}
+
 /// The attempts of one operation.
 #[derive(Debug)]
 struct Attempts<'a> {
@@ -200,6 +212,8 @@ struct Attempts<'a> {
     /// The stamp of a write whose caller has given no request id.
     stamp: Stamp,
     outcomes: AttemptOutcomes,
+    /// How the latest attempt has ended, until the next one is paid for.
+    strain: Option<Strain>,
 }
 
 impl<'a> Attempts<'a> {
@@ -232,6 +246,8 @@ impl<'a> Attempts<'a> {
             }
             _ => self.client.cached.clear(),
         }
+        self.strain = result.as_ref().and_then(strain_of);
+        self.client.budget.note(self.strain);
         self.outcomes.attempt_ended(address, is_retry, result, timeout_of(self.plan.deadline) + self.hold(is_retry))
     }
 
@@ -249,33 +265,43 @@ impl<'a> Attempts<'a> {
     /// Asks the further nodes of `search`. `silent` is a first attempt that has run for [`OVERLAP_AFTER`].
     async fn resend(
         mut self,
-        search: NodeSearch<'a>,
+        mut search: NodeSearch<'a>,
         silent: Option<(Node<'a>, Pin<&mut impl Future<Output = Result<Answer, Status>>>)>,
     ) -> Result<Answer, Error> {
         let Self { client, plan, .. } = self;
         let waited = timeout_of(plan.deadline);
+        let mut has_nodes = search.has_more();
+        self.outcomes.tries.append(&mut search.tries);
         // As a stream, the search keeps its progress when an answer interrupts it.
         let mut nodes = pin!(stream::unfold(search, |mut search| async move {
             let node = search.next(client.credentials()).await;
-            Some(((node, std::mem::take(&mut search.tries)), search))
+            Some(((node, std::mem::take(&mut search.tries), search.has_more()), search))
         }));
         let mut running = FuturesUnordered::new();
-        let mut has_nodes = true;
-        let mut overlap_at = None;
+        let mut send_at = None;
+        // The node of the latest attempt, until any attempt ends.
+        let mut awaited = None;
         if let Some((node, attempt)) = silent {
+            awaited = link_to(plan.links, node.0);
             let rest = timeout(waited.saturating_sub(OVERLAP_AFTER), attempt);
             running.push(async move { (node, false, rest.await.ok()) }.left_future());
-            overlap_at = Some(Instant::now() + self.overlap_after(false).saturating_sub(OVERLAP_AFTER));
+            send_at = Some(Instant::now() + self.overlap_after(false).saturating_sub(OVERLAP_AFTER));
         }
         loop {
+            if has_nodes
+                && self.outcomes.may_send()
+                && let Some(strain) = self.strain.take()
+            {
+                let now = Instant::now();
+                send_at = plan.retries.pause_after(strain, now).map(|pause| now + pause);
+                has_nodes = send_at.is_some();
+            }
             let may_send = has_nodes && self.outcomes.may_send();
             if !may_send && running.is_empty() {
                 return self.outcomes.end().map_err(|error| client.explain(error));
             }
             let next_node = async {
-                if let Some(at) = overlap_at {
-                    sleep_until(at).await;
-                }
+                client.wait_to_send(send_at, awaited).await;
                 nodes.next().await.unwrap_or_default()
             };
             tokio::select! {
@@ -284,14 +310,13 @@ impl<'a> Attempts<'a> {
                     if let Some(result) = self.end(node, is_retry, result) {
                         return result;
                     }
-                    overlap_at = None;
+                    (send_at, awaited) = (None, None);
                 }
-                (node, tries) = next_node, if may_send => {
+                (node, tries, has_more) = next_node, if may_send => {
                     self.outcomes.tries.extend(tries);
-                    let Some(node) = node else {
-                        has_nodes = false;
-                        continue;
-                    };
+                    has_nodes = has_more;
+                    let Some(node) = node else { continue };
+                    awaited = link_to(plan.links, node.0);
                     let (operation, is_retry) = self.begin();
                     let limit = waited + self.hold(is_retry);
                     let attempt = async move {
@@ -299,7 +324,7 @@ impl<'a> Attempts<'a> {
                         (node, is_retry, result)
                     };
                     running.push(attempt.right_future());
-                    overlap_at = Some(Instant::now() + self.overlap_after(is_retry));
+                    send_at = Some(Instant::now() + self.overlap_after(is_retry));
                 }
             }
         }
@@ -312,6 +337,24 @@ fn is_final_refusal(detail: &ErrorDetail) -> bool {
 }
 
 impl Client {
+    /// Waits until the next attempt is due. `awaited` is a node that has not yet answered an earlier attempt.
+    async fn wait_to_send(&self, at: Option<Instant>, awaited: Option<&Link>) {
+        if let Some(at) = at {
+            sleep_until(at).await;
+        }
+        let Some(link) = awaited else { return };
+        loop {
+            let now = Instant::now();
+            let estimate = link.estimate(now);
+            // Leaving a node that may have frozen, or that is not ready, is a failover, and needs no budget.
+            if estimate.is_suspected || estimate.state != State::Up || self.budget.allows_after_late(now) {
+                return;
+            }
+            link.probe(now);
+            sleep(OVERLAP_RETRY_AFTER).await;
+        }
+    }
+
     /// Sends a put, a delete, a touch or a batch. What a node refuses for the time of the client's request id is sent
     /// once more, by then with the node's time.
     pub(crate) async fn call_write(&self, plan: Plan<'_>) -> Result<Answer, Error> {
@@ -347,8 +390,9 @@ impl Client {
     pub(crate) async fn call_resending(&self, plan: Plan<'_>, earlier: Option<Error>) -> Result<Answer, Error> {
         let is_write = !matches!(plan.operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
         let sent = usize::from(earlier.is_some());
+        let strain = earlier.as_ref().and_then(Error::detail).and_then(Strain::of);
         let outcomes = AttemptOutcomes { is_write, sent, unknown: earlier, ..AttemptOutcomes::default() };
-        let mut attempts = Attempts { client: self, plan, stamp: Stamp::default(), outcomes };
+        let mut attempts = Attempts { client: self, plan, stamp: Stamp::default(), outcomes, strain };
         let routes = self.routes();
         let cached = self.cached.get();
         let open = plan.links.iter().map(|link| (link.address.as_str(), &link.channel));

@@ -37,6 +37,7 @@ pub(super) enum Mode {
     NotReady,
     FarFromPeers,
     Refuses(&'static str),
+    Stopping,
     /// Refuses the requests that name this region.
     LacksRegion(&'static str),
 }
@@ -96,7 +97,6 @@ impl MockNode {
 
     /// The field `region` of each request that has arrived.
     pub(super) fn regions(&self) -> Vec<String> {
-        let region_in = |request: &str| Some(request.split_once("region: \"")?.1.split_once('"')?.0.to_owned());
         self.requests.lock().iter().map(|request| region_in(request).unwrap_or_default()).collect()
     }
 
@@ -105,11 +105,12 @@ impl MockNode {
     }
 
     async fn serve<T: Default>(&self, request: impl Debug) -> Reply<T> {
-        self.requests.lock().push(format!("{request:?}"));
+        let request = format!("{request:?}");
+        let named = region_in(&request).unwrap_or_default();
+        self.requests.lock().push(request);
         if let Some(detail) = self.script.lock().pop_front() {
             return Err(mks_proto::status_of(&detail));
         }
-        let named = self.regions().pop().unwrap_or_default();
         let mode = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await;
         if matches!(mode, Mode::LacksRegion(region) if named == region) {
             return Err(mks_proto::status_of(&ErrorDetail {
@@ -120,12 +121,25 @@ impl MockNode {
                 ..ErrorDetail::default()
             }));
         }
+        if mode == Mode::Stopping {
+            let (code, cause) = (Code::ResourceExhausted as u32, ErrorCause::Stopping.into());
+            return Err(mks_proto::status_of(&ErrorDetail {
+                code,
+                reason: "BUSY".into(),
+                cause,
+                ..Default::default()
+            }));
+        }
         let Mode::Refuses(reason) = mode else {
             return Ok(Response::new(T::default()));
         };
         let code = Code::Unavailable as u32;
         Err(mks_proto::status_of(&ErrorDetail { code, reason: reason.into(), ..ErrorDetail::default() }))
     }
+}
+
+fn region_in(request: &str) -> Option<String> {
+    Some(request.split_once("region: \"")?.1.split_once('"')?.0.to_owned())
 }
 
 #[tonic::async_trait]

@@ -2,6 +2,7 @@
 
 mod mock;
 mod retries;
+mod overload;
 
 use crate::choice::Needs;
 use crate::transport::connect::lazy_channel;
@@ -199,7 +200,7 @@ mod regions {
             until(async || nodes.iter().any(|node| node.requests() > 0)).await;
             routes.send_modify(|routes| Arc::make_mut(routes).home.name = "us".into());
             for node in &nodes {
-                node.set(Mode::Refuses("BUSY"));
+                node.set(Mode::Stopping);
             }
         };
         let (applied, ()) = tokio::join!(client.apply(operation(WriteOptions::default())), change_region);
@@ -221,7 +222,7 @@ mod regions {
 
     #[tokio::test]
     async fn a_client_asks_no_seed_outside_its_region_and_says_so() {
-        let (near, far) = (MockNode::start(Mode::Refuses("BUSY")).await, MockNode::start(Mode::Healthy).await);
+        let (near, far) = (MockNode::start(Mode::Stopping).await, MockNode::start(Mode::Healthy).await);
         let mut client = Client::new([&far.address, &near.address]).unwrap();
         client.routes = client_in_eu(&[&near]).0.routes;
         let read = client.get(get_request(key("", "k"))).await.unwrap_err();

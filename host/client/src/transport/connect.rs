@@ -141,6 +141,11 @@ impl<'a> NodeSearch<'a> {
         Self { open: open.collect(), untried, tries: Vec::new() }
     }
 
+    /// Whether an address is left to try.
+    pub(crate) fn has_more(&self) -> bool {
+        !self.open.is_empty() || !self.untried.is_empty()
+    }
+
     /// The next node that answers; `None` when all addresses were tried.
     pub(crate) async fn next(&mut self, credentials: &Credentials) -> Option<(&'a str, Channel)> {
         if let Some(open) = self.open.pop_front() {

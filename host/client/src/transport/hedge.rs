@@ -1,5 +1,6 @@
 //! Sends a late read to a second node, within a budget.
 
+use super::budget::RetryBudget;
 use super::link::{Link, send_over};
 use super::speed::{DOWN_AFTER, State};
 use crate::error::Error;
@@ -54,6 +55,7 @@ impl Hedging {
     /// success of `second` counts, so a hedge never fails a read.
     pub(crate) async fn read(
         &self,
+        budget: &RetryBudget,
         read: &Operation,
         [first, second]: [&Link; 2],
         mut attempts: Pin<&mut impl Future<Output = Result<Answer, Error>>>,
@@ -67,14 +69,14 @@ impl Hedging {
             Err(_) => tokio::select! {
                 biased;
                 result = attempts => result,
-                Some(answer) = Box::pin(self.hedge(read, first, second)) => Ok(answer),
+                Some(answer) = Box::pin(self.hedge(budget, read, first, second)) => Ok(answer),
             },
         };
         self.0.lock().record_read(began.elapsed());
         result
     }
 
-    async fn hedge(&self, read: &Operation, first: &Link, second: &Link) -> Option<Answer> {
+    async fn hedge(&self, budget: &RetryBudget, read: &Operation, first: &Link, second: &Link) -> Option<Answer> {
         loop {
             let now = Instant::now();
             let estimate = first.estimate(now);
@@ -83,7 +85,8 @@ impl Hedging {
             }
             // Leaving a node that answers nothing at all is a failover, and needs no budget.
             let is_frozen = estimate.state == State::Down && estimate.is_suspected;
-            if second.estimate(now).state != State::Down && (is_frozen || self.0.lock().take_hedge()) {
+            let pay = || self.0.lock().take_hedge() && budget.take(now);
+            if second.estimate(now).state != State::Down && (is_frozen || pay()) {
                 break;
             }
             sleep(DOWN_AFTER).await;

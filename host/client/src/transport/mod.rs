@@ -7,6 +7,7 @@ pub(crate) mod operation;
 pub(crate) mod speed;
 pub(crate) mod link;
 pub(crate) mod ranking;
+pub(crate) mod budget;
 pub(crate) mod hedge;
 pub(crate) mod sent_ids;
 pub(crate) mod seeds;
