@@ -2,6 +2,7 @@
 
 import "./arguments.test.js";
 import "./retries.test.js";
+import "./overload.test.js";
 import "./routing.test.js";
 import "./regions.test.js";
 import "./frozen.test.js";

@@ -40,7 +40,7 @@ import {
   toContext,
   toExpiry,
 } from "../options.js";
-import { errorOf, overruled } from "../transport/failures.js";
+import { errorOf, isOverload, overruled } from "../transport/failures.js";
 import { Kv } from "../transport/methods.js";
 import { Backoff, now } from "../waiting.js";
 import { Call, send } from "./call.js";
@@ -148,6 +148,8 @@ async function writePart(given: Scope, writes: Write[], ttl: Ttl): Promise<void>
     const pause = backoff.next();
     const hurried = { ...scope, timeoutMs: end - now() - pause };
     if (hurried.timeoutMs < RESEND_TIME_MIN) return;
+    const busy = again.map(({ result }) => result as MksError).find(isOverload);
+    if (busy && !scope.nodes.budget.allowsAfter(busy)) return;
     await scope.nodes.sleep(pause, scope.signal);
     await sendAnew(hurried, again, ttl);
   }

@@ -81,7 +81,7 @@ export class Call<Request, Response> {
   #hasCorrectedClock = false;
 
   constructor(scope: Scope, plan: Plan<Request, Response>) {
-    const { nodes, timeoutMs, signal } = scope;
+    const { nodes, timeoutMs, signal, budget } = scope;
     this.#scope = scope;
     this.#plan = plan;
     this.#write = plan.options && "requestId" in plan.options ? plan.options : undefined;
@@ -90,6 +90,7 @@ export class Call<Request, Response> {
     this.#search = new Search(nodes, {
       timeout,
       signal,
+      budget,
       key: plan.key,
       first: id ? nodes.receivers.get(id) : undefined,
     });

@@ -1,5 +1,6 @@
 // Iterates over a range, a scan or a watch. Each answer has a token, with which any node continues after a failure.
 
+import { RetryBudget } from "../transport/budget.js";
 import { Failure } from "../transport/failures.js";
 import type { Link } from "../transport/link.js";
 import type { Method } from "../transport/methods.js";
@@ -131,7 +132,9 @@ export async function* resuming<Request, Response>(
     signal?.throwIfAborted();
     const error = answer.toError(link.address);
     if (!nodes.mayServeAfter(error, keyspace)) throw error;
-    search ??= new Search(nodes, { timeout: Math.max(timeoutMs, RESUME_TIMEOUT_MIN), signal });
+    const timeout = Math.max(timeoutMs, RESUME_TIMEOUT_MIN);
+    // Other calls must not use up the retries with which a stream resumes.
+    search ??= new Search(nodes, { timeout, signal, budget: new RetryBudget() });
     search.failed(link, error);
     await nodes.sleep(REOPEN_PAUSE, signal);
   }

@@ -8,6 +8,7 @@ import { hostname, uptime } from "node:os";
 import { printable, quoted } from "../entries.js";
 import { ConditionFailed, Invalid, LockLost } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
+import { RetryBudget } from "../transport/budget.js";
 import { Backoff, nothing, now } from "../waiting.js";
 import { currentAfter, get, put, remove } from "./keys.js";
 import { ownError, type Scope, uuidText, writeOptions } from "./scope.js";
@@ -40,6 +41,8 @@ export class Lease {
   readonly #key: kv.Key;
   readonly #ttlMs: number;
   readonly #value = Buffer.from(`process ${process.pid} on ${hostname()} (id ${randomBytes(8).toString("hex")})`);
+  /** The holder's other calls must not use up the retries of a renewal. */
+  readonly #budget = new RetryBudget();
   readonly #lost = new AbortController();
   readonly #ended = new AbortController();
   /** The highest `limits.clock_offset_max_ms` that a node has reported. */
@@ -144,7 +147,7 @@ export class Lease {
   get #scope(): Scope {
     const { nodes, keyspace, timeoutMs, attemptTimeoutMs } = this.#holderScope;
     const share = Math.max(this.#usable / ATTEMPTS_PER_LIFETIME, ATTEMPT_TIMEOUT_MIN);
-    return { nodes, keyspace, timeoutMs, attemptTimeoutMs: Math.min(attemptTimeoutMs, share) };
+    return { nodes, keyspace, timeoutMs, attemptTimeoutMs: Math.min(attemptTimeoutMs, share), budget: this.#budget };
   }
 
   #lose(cause: string): void {

@@ -17,6 +17,7 @@ import {
   toTtl,
   type WriteOptions,
 } from "../options.js";
+import type { RetryBudget } from "../transport/budget.js";
 import type { Nodes } from "../transport/nodes.js";
 import type { Semaphore } from "../waiting.js";
 
@@ -27,6 +28,8 @@ export interface Scope extends Readonly<RequestDefaults & CallOptions> {
   readonly attemptTimeoutMs: number;
   /** Limits the requests that run at once. That of a session admits one, so each has the token of the last one. */
   readonly turns?: Semaphore;
+  /** Pays for retries instead of the budget of the client. */
+  readonly budget?: RetryBudget;
   readonly session?: { token: Buffer };
 }
 

@@ -1,6 +1,7 @@
 // Attempts that don't wait for a slow node. A late read also goes to a second node, and a write leaves a frozen one.
 
 import { type Cancel, Flag, now } from "../waiting.js";
+import type { RetryBudget } from "./budget.js";
 import { Failure, SILENT } from "./failures.js";
 import { type Link, PROBE_PERIOD } from "./link.js";
 import type { Method } from "./methods.js";
@@ -62,6 +63,11 @@ export class Hedges {
   #usual = 0;
   /** The number of reads that have yet to pay for earlier hedges. */
   #spent = 0;
+  readonly #budget: RetryBudget;
+
+  constructor(budget: RetryBudget) {
+    this.#budget = budget;
+  }
 
   /** One attempt of a read. Only a success of the second node counts, so a hedge never fails a read. */
   async read<Request, Response>(
@@ -114,6 +120,6 @@ export class Hedges {
     if (hasFrozen) return true;
     if (this.#spent + READS_PER_HEDGE > HEDGE_BURST * READS_PER_HEDGE) return false;
     this.#spent += READS_PER_HEDGE;
-    return true;
+    return this.#budget.take(time);
   }
 }

@@ -6,6 +6,7 @@ import type { Key } from "../generated/mks/v1/kv.js";
 import { Recent } from "../recent.js";
 import { Flag, now } from "../waiting.js";
 import { Windows } from "../windows.js";
+import { RetryBudget } from "./budget.js";
 import { ClusterClock } from "./clock.js";
 import { type Candidates, Discovery } from "./discovery.js";
 import { Hedges } from "./hedge.js";
@@ -29,7 +30,8 @@ const WRITES_MAX = 120;
 
 export class Nodes {
   readonly discovery: Discovery;
-  readonly hedges = new Hedges();
+  readonly budget = new RetryBudget();
+  readonly hedges = new Hedges(this.budget);
   readonly clock = new ClusterClock();
   readonly closed = new Flag();
   readonly writes = new Windows(WRITES_MAX);

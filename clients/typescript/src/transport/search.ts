@@ -8,6 +8,8 @@ import { quoted } from "../entries.js";
 import * as errors from "../errors.js";
 import type { Key } from "../generated/mks/v1/kv.js";
 import { Backoff, now } from "../waiting.js";
+import type { RetryBudget } from "./budget.js";
+import { isOverload } from "./failures.js";
 import { type Link, PROBE_PERIOD, PROBE_TIMEOUT } from "./link.js";
 import type { Nodes } from "./nodes.js";
 import { State } from "./speed.js";
@@ -26,24 +28,31 @@ interface Needs {
   key?: Key;
   /** Each round begins with this node. */
   first?: Link;
+  /** Pays for the retries instead of the budget of the client. */
+  budget?: RetryBudget;
 }
 
-/** Goes round the nodes for one request, until its time is over. */
+/** Goes round the nodes for one request, until its time is over or the retry budget is used up. */
 export class Search {
   readonly #nodes: Nodes;
   readonly #needs: Needs;
   readonly #end: number;
+  readonly #budget: RetryBudget;
   readonly #backoff = new Backoff();
   readonly #failures = new Map<Link, errors.MksError>();
   #round: Link[] | undefined;
   #checkTimeout = FIRST_CHECK_TIMEOUT;
   #wasSilent = false;
   #refusal: errors.MksError | undefined;
+  /** The error of the latest attempt, until the next one is paid for. */
+  #unpaid: errors.MksError | undefined;
 
   constructor(nodes: Nodes, needs: Needs) {
     this.#nodes = nodes;
     this.#needs = needs;
     this.#end = now() + needs.timeout;
+    this.#budget = needs.budget ?? nodes.budget;
+    this.#budget.beginCall();
   }
 
   get remaining(): number {
@@ -60,6 +69,7 @@ export class Search {
     const { discovery } = this.#nodes;
     for (;;) {
       this.#throwIfOver();
+      if (this.#unpaid) await this.#payForRetry(this.#unpaid);
       const link = this.#round?.shift();
       if (!link) {
         this.#round = await this.#nextRound();
@@ -96,10 +106,22 @@ export class Search {
   failed(link: Link, error: errors.MksError): void {
     debug("an attempt through %s failed with %s: %s", link.address, error.name, error.message);
     this.#failures.set(link, error);
+    this.#unpaid = error;
     if (error.reason) this.#refusal = error;
     // A client above its rate limit must slow down, and not try every node. A restore closes all nodes alike.
     if (error instanceof errors.RateLimited || error instanceof errors.Restoring) this.#round = [];
     else this.#nodes.leave(link);
+  }
+
+  async #payForRetry(error: errors.MksError): Promise<void> {
+    this.#unpaid = undefined;
+    if (!this.#budget.allowsAfter(error)) throw error;
+    // The end of a round has a pause of its own.
+    if (isOverload(error) && this.#round?.length) await this.#backOff();
+  }
+
+  #backOff(): Promise<void> {
+    return this.#nodes.sleep(Math.min(this.#backoff.next(), this.remaining), this.#needs.signal);
   }
 
   #throwIfOver(): void {
@@ -145,7 +167,7 @@ export class Search {
         `the cluster has no region ${quoted(name)}, and nothing was changed; see \`mks region list\``,
       );
     }
-    await this.#nodes.sleep(Math.min(this.#backoff.next(), this.remaining), this.#needs.signal);
+    await this.#backOff();
     this.#checkTimeout = Math.min(2 * this.#checkTimeout, PROBE_TIMEOUT);
   }
 
