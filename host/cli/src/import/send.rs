@@ -26,6 +26,8 @@ const STATE_REQUESTS: usize = 16;
 const TRIES: u32 = 12;
 /// A batch that lacks a quorum gets further attempts for this time, because nodes can answer each at once.
 const QUORUM_WAIT: Duration = Duration::from_secs(75);
+/// A write that gets `BUSY` is retried for this time. Nodes remember its request id for twice as long.
+const BUSY_WAIT: Duration = Duration::from_secs(300);
 /// The pause after the first failed attempt. It grows linearly with each attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A value that expires within this time may have expired by the clock of a node.
@@ -281,14 +283,19 @@ async fn write_state(
     }
 }
 
-/// The pauses between the attempts of one write. An attempt that meets a rate limit does not count.
+/// The pauses between the attempts of one write. An attempt that meets a rate limit or an overload does not count.
 ///
 /// Unlike those of a `Backoff`, they grow linearly, so that all [`TRIES`] attempts fit into about 13 s.
 fn write_pauses() -> impl FnMut(&Error) -> Option<Duration> {
     let (mut failures, began) = (0, Instant::now());
+    let mut refusals = 0_u32;
     move |error| {
         if error.is_rate_limited() {
             return Some(RETRY_DELAY);
+        }
+        if error.reason() == "BUSY" && began.elapsed() < BUSY_WAIT {
+            refusals += 1;
+            return Some(RETRY_DELAY * refusals.min(TRIES));
         }
         failures += 1;
         let awaits_quorum = error.reason() == "TIMEOUT" && began.elapsed() < QUORUM_WAIT;
