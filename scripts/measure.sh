@@ -1,10 +1,18 @@
 #!/usr/bin/env bash
-# `./dev bench` and `./dev pprof`: load and CPU profiles for the local cluster. ./dev sources this file.
+# `./dev bench`, `./dev overload` and `./dev pprof`: load and CPU profiles for local nodes. ./dev sources this file.
 # shellcheck disable=SC2154
 
 cmd_bench() {
   [ "$(cat "$state/profile" 2>/dev/null)" != dev ] || note "these nodes are a debug build, which is slow; for meaningful results run: ./dev down; ./dev up --profiling"
   cmd_mks bench "$@"
+}
+
+cmd_overload() {
+  need_toolchain
+  # Two builds, so that mks has the features of `./dev up --profiling`, and shares its crates.
+  [[ " $* " =~ \ (-h|--help)\  ]] || build_mks profiling
+  bounded "$build_timeout" cargo build --locked --profile profiling -p mks-tests-overload || die "the build failed; see above"
+  exec "$(built_in profiling)/mks-tests-overload" "$(built_in profiling)/mks" "$@"
 }
 
 cmd_pprof() {

@@ -81,6 +81,7 @@ const DOORS: [(&str, &[&str]); 13] = [
             "host/cli",
             "proto",
             "tests/cluster",
+            "tests/overload",
         ],
     ),
     ("openraft", &["host/node/epoch-log"]),
