@@ -46,7 +46,6 @@ test("timeouts cost retries only soon after a busy, and a stopping node costs no
   const timeout = errorWith({ reason: "TIMEOUT" });
   assert.deepEqual([allowed(timeout, 0), allowed(BUSY, 0), allowed(timeout, 0)], [CALLS, 100, 0]);
   assert.equal(allowed(errorWith({ reason: "BUSY", cause: kv.ErrorCause.ERROR_CAUSE_STOPPING }), 0), CALLS);
-  assert.equal(allowed(errorWith({ reason: "BUSY", message: "this node is stopping. This attempt" }), 0), CALLS);
   assert.equal(allowed(timeout, 1_000), CALLS);
 });
 

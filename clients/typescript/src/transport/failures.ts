@@ -84,11 +84,6 @@ export function isOverload(error: errors.MksError): boolean {
   return overloads.has(error);
 }
 
-function isStopping({ cause, message }: kv.ErrorDetail): boolean {
-  // Older nodes set the cause only at the end of a session. Their texts can no longer change.
-  return cause === kv.ErrorCause.ERROR_CAUSE_STOPPING || message.startsWith("this node is stopping");
-}
-
 export function errorOf(detail = kv.ErrorDetail.create(), { isWrite = false, key }: FailedRequest): errors.MksError {
   const { reason, acks, needed, owners } = detail;
   const Class = CLASS_OF_REASON.get(reason) ?? errors.MksError;
@@ -101,7 +96,7 @@ export function errorOf(detail = kv.ErrorDetail.create(), { isWrite = false, key
   Object.assign(error, { reason, acks, needed, owners });
   // An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
   error.mayHaveHappened = isWrite && (error.mayHaveHappened || Class === errors.MksError);
-  if (error instanceof errors.Busy && !isStopping(detail)) overloads.add(error);
+  if (error instanceof errors.Busy && detail.cause !== kv.ErrorCause.ERROR_CAUSE_STOPPING) overloads.add(error);
   if (error instanceof errors.ClientClock) error.clockMs = Number(detail.clockMs);
   if (error instanceof errors.ConditionFailed) {
     error.current = entryOf(key ?? kv.Key.create(), { version: detail.current });

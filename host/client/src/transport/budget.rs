@@ -33,7 +33,7 @@ pub(crate) enum Strain {
 impl Strain {
     pub(crate) fn of(detail: &ErrorDetail) -> Option<Self> {
         match detail.reason.as_str() {
-            "BUSY" if !is_stopping(detail) => Some(Self::Busy),
+            "BUSY" if detail.cause() != ErrorCause::Stopping => Some(Self::Busy),
             "TIMEOUT" => Some(Self::Late),
             _ => None,
         }
@@ -42,11 +42,6 @@ impl Strain {
     pub(crate) fn of_status(status: &Status) -> Option<Self> {
         Self::of(&mks_proto::detail_of(status)?)
     }
-}
-
-fn is_stopping(detail: &ErrorDetail) -> bool {
-    // Older nodes set the cause only at the end of a session. Their texts can no longer change.
-    detail.cause() == ErrorCause::Stopping || detail.message.starts_with("this node is stopping")
 }
 
 /// Whether no node has served a request, and one of them was overloaded. Nothing was changed.
@@ -190,8 +185,6 @@ mod tests {
     fn a_stopping_node_is_not_overloaded() {
         let busy = ErrorDetail { reason: "BUSY".into(), ..ErrorDetail::default() };
         assert_eq!(Strain::of(&busy), Some(Strain::Busy));
-        assert_eq!(Strain::of(&ErrorDetail { cause: ErrorCause::Stopping.into(), ..busy.clone() }), None);
-        let message = "this node is stopping. This attempt changed nothing; ask another node".into();
-        assert_eq!(Strain::of(&ErrorDetail { message, ..busy }), None);
+        assert_eq!(Strain::of(&ErrorDetail { cause: ErrorCause::Stopping.into(), ..busy }), None);
     }
 }
