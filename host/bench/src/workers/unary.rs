@@ -16,7 +16,7 @@ const UNREACHABLE: &str = "UNREACHABLE";
 
 enum Caller {
     Node(grpc::Connection),
-    Library(Client),
+    Library(Box<Client>),
     Etcd(etcd::Connection),
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn run(load: Load, address: String, credentials: Credentials, s
 
 /// Keeps `slots` operations in flight until the load is over. The client library routes each to an owner of its key.
 pub(super) async fn run_library(load: Load, client: Client, slots: u32) {
-    run_slots(load, slots, async || client.clone().discover().await.ok(), Caller::Library).await;
+    run_slots(load, slots, async || client.clone().discover().await.ok().map(Box::new), Caller::Library).await;
 }
 
 /// Keeps `slots` calls in flight at one etcd member until the load is over.
