@@ -238,6 +238,12 @@ impl World {
     /// Returns once the node has healed by itself, so that no later round damages a second copy.
     async fn start_with_bad_sector(&mut self, id: u64) {
         let data_dir = self.cluster.node(id).data_dir();
+        // A node that was killed while it joined looks like one that has lost its files, and so needs a person.
+        if !data_dir.join("member").exists() {
+            self.cluster.node_mut(id).start();
+            self.cluster.eventually("the node knows its cluster", async |_| data_dir.join("member").exists()).await;
+            self.cluster.node_mut(id).kill();
+        }
         // Without its history, the node does not take this for a failing disk.
         drop(std::fs::remove_file(data_dir.join("rebuilds")));
         let files = files_below(&data_dir.join("store/live/engine"));
