@@ -22,4 +22,5 @@ pub mod salvage;
 pub mod replica;
 pub mod coordinator;
 pub mod backup;
+pub mod admission;
 pub mod node;

@@ -369,4 +369,6 @@ mutations! {
     EpochsReused, "epochs-reused";
     /// Injected bug: an N that has fallen with the cluster does not rise again.
     CopiesStay, "copies-stay";
+    /// Injected bug: the disk runs a read that its node has cancelled.
+    CancelIgnored, "cancel-ignored";
 }

@@ -101,6 +101,8 @@ pub struct Plan {
     pub touches: bool,
     /// The percentage of the plain writes whose first attempt is held up, and of those whose acknowledgement is lost.
     pub held_percent: u64,
+    /// The percentage of requests whose callers leave before the reply.
+    pub abandoned_percent: u64,
     /// Set if some ranges, scans and watches have a filter. It leaves out the multiples of this number.
     pub filter: Option<u8>,
     /// All clients pause together from time to time, for long enough that records are purged.

@@ -56,6 +56,9 @@ pub const FILL_LEVEL: u32 = 9;
 /// removals.
 pub const REMOVALS_LEVEL: u32 = 9;
 
+/// From this feature level on, a coordinator tells the owners when it no longer needs their answers to a read.
+pub const CANCEL_LEVEL: u32 = 9;
+
 /// From this feature level on, keyspaces of data types may have documents and validators.
 pub const DOCUMENTS_LEVEL: u32 = 8;
 

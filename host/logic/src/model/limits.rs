@@ -13,10 +13,12 @@ pub struct Limits {
     pub batch_items_max: usize,
     /// Maximum size of all keys and values of a batch, in bytes.
     pub batch_bytes_max: usize,
-    /// Maximum number of operations that this node coordinates at the same time.
+    /// Maximum number of operations that this node coordinates at the same time. As many may wait to start.
     pub operations_max: usize,
-    /// Maximum size of the values of all operations that this node coordinates, in bytes.
+    /// The memory budget of [admission](crate::admission) for the values of running requests, in bytes.
     pub operations_bytes_max: usize,
+    /// The cost of the requests of one flow that may run however slow they are. It is no setting: only tests lower it.
+    pub window_min: u64,
     /// Deadline of a request that specifies none, in milliseconds.
     pub deadline_default_ms: u64,
     /// Maximum deadline of a request, in milliseconds.
@@ -169,6 +171,7 @@ impl Default for Limits {
             batch_bytes_max: 16 << 20,
             operations_max: 16_384,
             operations_bytes_max: 256 << 20,
+            window_min: 32,
             deadline_default_ms: 5_000,
             deadline_max_ms: 60_000,
             hedge_after_ms: 20,

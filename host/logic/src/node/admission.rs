@@ -79,7 +79,7 @@ impl Node {
         let policy = self.admit(step, Access::Write(write))?;
         if let Some(refusal) = self.refusal_if_closed(write, policy) {
             Err(refusal)
-        } else if self.jobs.large_bytes() >= self.view.limits.operations_bytes_max {
+        } else if !self.jobs.has_memory(&self.view.limits, write.version.value_bytes()) {
             Err(WriteOutcome::Refused(Refused::Busy))
         } else if self.view.is_from_future(step.now, from, write.version.written) {
             Err(WriteOutcome::Refused(Refused::TimestampFromFuture))

@@ -4,9 +4,10 @@ use super::shared::context::context;
 use super::shared::jobs::JobFor;
 use super::subsystems::acceptor::HeldOffer;
 use super::{Node, Step};
+use crate::model::id::NodeId;
 use crate::model::time::Hlc;
 use crate::protocol::job::{Done, HintOutcome, JobId, Outcome};
-use crate::protocol::message::{Message, Refused, Vote, WriteOutcome};
+use crate::protocol::message::{Message, Refused, Tag, Vote, WriteOutcome};
 
 impl Node {
     /// Registers a new disk job, and returns its id.
@@ -16,9 +17,18 @@ impl Node {
         job
     }
 
+    /// Registers a job that only reads, and is cancelled when the request with `tag` ends on its `coordinator`.
+    pub(crate) fn new_read_job(&mut self, coordinator: NodeId, tag: Tag) -> JobId {
+        let is_own = coordinator == self.view.me;
+        let job = self.new_job(if is_own { JobFor::Own(tag) } else { JobFor::Peer { node: coordinator, tag } });
+        self.jobs.make_cancellable(job, coordinator, tag);
+        job
+    }
+
     /// Routes the outcome of a finished disk job. For a peer's request, this sends the answer, such as the
     /// acknowledgement of a write.
     pub(crate) fn job_done(&mut self, step: &mut Step<'_>, Done { job, outcome, changed, damaged }: Done) {
+        self.jobs.note_done(job);
         if let Some(key) = damaged {
             self.with_scrub(step, |scrub, cx, neighbors| scrub.on_damage_found(cx, neighbors, &key));
         }
@@ -79,6 +89,7 @@ impl Node {
                     self.on_packed(step, tag, *outcome);
                 }
             }
+            Outcome::Cancelled => {}
             Outcome::Bound(stored) => self.bound_stored(step, stored),
             Outcome::Hinted(outcome) => self.on_hint_outcome(step, job, outcome),
             Outcome::Compared(found) => {

@@ -17,7 +17,7 @@
 //!
 //! # The path of a put
 //!
-//! 1. `requests::dispatch` checks the request. If this node does not own the key, it forwards the request to an owner.
+//! 1. `requests::dispatch` checks and admits the request. If this node does not own the key, it forwards the request.
 //! 2. `requests::write` creates the version, and sends it to all N owners.
 //! 3. On each owner, `owner` checks the write and starts a disk job. When the job is done, `jobs` acknowledges the
 //!    write.
@@ -41,6 +41,7 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
+use crate::admission::Admission;
 use crate::cluster::State;
 use crate::cluster::gossip::{GossipSettings, Membership};
 use crate::coordinator::batch::{BatchOp, TimedOutBatches};
@@ -207,6 +208,7 @@ pub struct Node {
     stats: Stats,
 
     // The node as a coordinator.
+    admission: Admission<Waiter>,
     ops: OpTable,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dot_counter: u64,
@@ -275,6 +277,7 @@ impl Node {
             serial: Serial::new((options.boot_id as u64) >> 1, options.seed),
             jobs: Jobs::default(),
             stats: Stats::default(),
+            admission: Admission::default(),
             ops: OpTable::default(),
             dot_counter: 0,
             attempts,
@@ -302,6 +305,8 @@ impl Node {
         self.view.step_us = now.mono_us;
         match input {
             Input::Client { ticket, request } => self.handle_request(step, Waiter::Client(ticket), request),
+            Input::Abandoned(tickets) => self.on_abandoned(step, tickets),
+            Input::Unwritten(bytes) => self.admission.unwritten_bytes = bytes,
             Input::Peer { from, clock, message } => self.on_peer_message(step, from, clock, message),
             Input::Clock { from, clock } if self.view.state.has_living(from) => {
                 self.view.observe_clock(&mut self.clock, step.now, from, clock)
@@ -331,6 +336,7 @@ impl Node {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.start_requested(cx, neighbors, partition))
             }
         }
+        self.serve_waiting(step);
         self.view.pace.observe(now.mono_us, self.ops.awaited() + self.jobs.for_peers() > 0);
     }
 
@@ -346,7 +352,8 @@ impl Node {
         let deadline = self.ops.deadlines().first().map(|(at, _)| *at);
         let gossip = self.view.membership.as_ref().and_then(Membership::next_wake);
         let hedge = self.ops.hedges.first().map(|(at, _)| *at);
-        [deadline, gossip, hedge, self.repairs.next_wake(), self.subsystems_wake()].into_iter().flatten().min()
+        let others = [self.admission.next_wake(), self.repairs.next_wake(), self.subsystems_wake()];
+        [deadline, gossip, hedge].into_iter().chain(others).flatten().min()
     }
 
     /// This node's hybrid logical clock. It is sent along with all messages to peers.
@@ -383,6 +390,8 @@ impl Node {
             awaited: self.ops.awaited(),
             lingering: self.ops.lingering(),
             operations_bytes: self.ops.unreplied_bytes(),
+            waiting: self.admission.waiting(),
+            reserved_bytes: self.admission.reserved_bytes(),
             deadlines: self.ops.deadlines().len(),
             jobs: self.jobs.for_clients(),
             early: self.early.messages.len(),
@@ -448,6 +457,7 @@ impl Node {
         }
         if before.epoch != self.view.state.epoch {
             self.forget_packs();
+            self.admission.forget_dropped(|keyspace| self.view.state.keyspaces.contains_key(keyspace));
         }
         self.end_ops_across_closing(step, &before);
         self.dedup_on_state_change(step, &before);

@@ -64,13 +64,11 @@ impl OpTable {
         debug_assert!(replaced.is_none(), "each operation has its own tag");
     }
 
-    /// Records how much memory an operation uses. Returns false if all operations together now exceed the node's memory
-    /// limit. An operation that runs alone may exceed the limit.
-    pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize, bytes_max: usize) -> bool {
-        let Some(op) = self.by_tag.get_mut(&tag) else { return true };
+    /// Records how much memory an operation uses.
+    pub(crate) fn set_bytes(&mut self, tag: Tag, bytes: usize) {
+        let Some(op) = self.by_tag.get_mut(&tag) else { return };
         self.unreplied_bytes = self.unreplied_bytes - op.bytes + bytes;
         op.bytes = bytes;
-        self.unreplied_bytes <= bytes_max.max(bytes)
     }
 
     pub(crate) fn remove(&mut self, tag: Tag) -> Option<Op> {

@@ -17,6 +17,7 @@ use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, ListJob, ReadJob, WriteJob};
 use crate::protocol::message::{Declined, Message, PaxosAsk, Refused, Tag, Vote, Want};
+use crate::protocol::page::PageAsk;
 use crate::protocol::write::{Write, WriteOrigin};
 use alloc::collections::VecDeque;
 
@@ -26,6 +27,15 @@ pub(crate) struct EarlyRequests {
     pub(crate) messages: VecDeque<(NodeId, Message)>,
     /// The total size of the values in `messages`.
     pub(crate) bytes: usize,
+}
+
+impl EarlyRequests {
+    /// Drops a read that its coordinator has cancelled.
+    pub(crate) fn forget_read(&mut self, coordinator: NodeId, tag: Tag) {
+        let is_it =
+            |message: &Message| matches!(message, Message::Read { .. } | Message::List { .. }) && message.tag() == tag;
+        self.messages.retain(|(from, message)| *from != coordinator || !is_it(message));
+    }
 }
 
 impl Node {
@@ -69,24 +79,32 @@ impl Node {
             Message::Write { tag, write, .. } => self.serve_write(step, from, tag, write),
             Message::Read { tag, key, want, .. } => match self.admit(step, Access::Read(&key, epoch)) {
                 Ok(_) => {
-                    let job = self.new_job(JobFor::Peer { node: from, tag });
+                    let job = self.new_read_job(from, tag);
                     step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                 }
                 Err(declined) => self.send(step, from, Message::Found { tag, outcome: declined.into() }),
             },
-            Message::List { tag, ask, .. } => match self.admit(step, Access::List(&ask.span, epoch)) {
-                Ok(_) => {
-                    let job = self.new_job(JobFor::Peer { node: from, tag });
-                    step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
-                }
-                Err(declined) => self.send(step, from, Message::Listed { tag, outcome: declined.into() }),
-            },
+            Message::List { tag, ask, .. } => self.serve_list(step, from, tag, epoch, ask),
             Message::Paxos { tag, key, ask, .. } => {
                 self.serve_paxos(step, VoteRecipient { node: from, tag }, key, epoch, ask)
             }
             Message::StoreHint { .. } => self.serve_store_hint(step, from, message),
             _ => impossible(),
         }
+    }
+
+    /// Reserves the memory for a page that a peer asks for, and starts its disk job, or refuses it.
+    fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, epoch: Epoch, ask: PageAsk) {
+        // An owner that agrees with the coordinator's records keeps none of them.
+        let bytes = if ask.known.is_empty() { ask.bytes_max as usize } else { size_of_val(&ask.known[..]) };
+        let has_memory =
+            if self.jobs.has_memory(&self.view.limits, bytes) { Ok(()) } else { Err(Refused::Busy.into()) };
+        if let Err(declined) = self.admit(step, Access::List(&ask.span, epoch)).and(has_memory) {
+            return self.send(step, from, Message::Listed { tag, outcome: declined.into() });
+        }
+        let job = self.new_read_job(from, tag);
+        self.jobs.note_bytes(job, bytes);
+        step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
     }
 
     /// Queues a message from a later epoch until this node catches up. Answers `Busy` if the queue is full.
@@ -149,7 +167,7 @@ impl Node {
 
     /// Starts a read job on the local store, for an operation that this node coordinates.
     pub(crate) fn read_local(&mut self, step: &mut Step<'_>, tag: Tag, key: Key, want: Want) {
-        let job = self.new_job(JobFor::Own(tag));
+        let job = self.new_read_job(self.view.me, tag);
         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
     }
 

@@ -68,7 +68,7 @@ impl Node {
             }
             Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
             Message::Forward { tag, remaining_ms, .. } if self.has_outwaited(step, clock, remaining_ms) => {
-                self.reply(step, Waiter::Peer { node: from, tag }, Err(OpError::Busy { operations: 0 }));
+                self.send(step, from, Message::Forwarded { tag, reply: Err(OpError::Busy { operations: 0 }) });
             }
             Message::Forward { tag, request, remaining_ms } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
@@ -77,6 +77,7 @@ impl Node {
                 let request = Request { deadline_ms, connection, reach: request.reach.forwarded_by(from), ..*request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);
             }
+            Message::Cancel { tag } => self.on_cancel(step, from, tag),
             Message::Forwarded { tag, reply } => self.on_forwarded(step, tag, from, reply),
             Message::Sync { tag, ring_digest, ask } => self.with_anti_entropy(step, |sync, cx, neighbors| {
                 sync.on_request(cx, neighbors, from, tag, ring_digest, ask)

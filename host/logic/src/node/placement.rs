@@ -115,7 +115,7 @@ impl Node {
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
         match self.read_op(step.now.mono_us, op.key.clone(), options).map(|op| op.at_least(timestamp_min)) {
             Ok(op) => {
-                let Some(Op { waiter, deadline, .. }) = self.ops.remove(tag) else { return impossible() };
+                let Some(Op { waiter, deadline, .. }) = self.remove_op(step, tag) else { return impossible() };
                 let kind = OpKind::Read(op.began((began_us, self.view.state.epoch)).showing(shown));
                 self.begin_read(step, Op { waiter, deadline, bytes: 0, kind });
             }

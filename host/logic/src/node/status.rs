@@ -6,6 +6,7 @@ use super::subsystems::hints::NeedsSync;
 use super::subsystems::scrub::{DiskFault, ScrubStats};
 use super::subsystems::tombstone_gc::GcProgress;
 use super::{Node, OpKind, Waiter};
+use crate::admission::Overload;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::{Hlc, MonoUs, Now};
 use crate::model::version::Version;
@@ -16,6 +17,17 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 impl Node {
+    /// The number of requests that wait until this node admits them.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.admission.waiting()
+    }
+
+    /// Where this node has refused the most requests since the last call, if it has refused any.
+    pub fn take_overload(&mut self) -> Option<Overload> {
+        self.admission.take_overload()
+    }
+
     /// Scrub statistics since this process started.
     #[must_use]
     pub fn scrub_stats(&self) -> ScrubStats {

@@ -17,6 +17,7 @@ mod losses;
 mod merging;
 mod once;
 mod order;
+mod overload;
 mod owner;
 mod dedup;
 mod documents;

@@ -5,11 +5,12 @@ use crate::model::id::{Incarnation, NodeId, PartitionId};
 use crate::model::limits::Rates;
 use crate::model::time::Clocks;
 use crate::protocol::answer::Reply;
-use crate::protocol::job::{Done, Job};
+use crate::protocol::job::{Done, Job, JobId};
 use crate::protocol::message::Message;
 use crate::protocol::request::Request;
 use crate::protocol::timing::{DiskDelay, FrameTiming};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Identifies a waiting client request. The server chooses it, and the reply carries it back.
@@ -21,6 +22,11 @@ pub struct Ticket(pub u64);
 pub enum Input {
     /// A client request. Exactly one [`Effect::Reply`] with this ticket follows.
     Client { ticket: Ticket, request: Request },
+    /// The callers of these requests have gone. Each request still gets its reply: at once, unless it is a write that
+    /// has begun.
+    Abandoned(Vec<Ticket>),
+    /// The size of all answers that the server has not written to its clients yet has changed to this many bytes.
+    Unwritten(usize),
     /// A message from a peer, with the readings of the peer's wall clock and hybrid logical clock.
     Peer { from: NodeId, clock: Clocks, message: Message },
     /// The readings of a peer's clocks. A peer sends them periodically when it has no other message to send.
@@ -63,6 +69,9 @@ pub enum Effect {
     Datagram { to: NodeId, data: Bytes },
     /// Run a disk job in the queue that [`Job::queue`] names, and report its end with [`Input::Done`].
     Disk(Job),
+    /// Nobody needs the outcome of this disk job any more. If the job has not begun, end it with
+    /// [`Outcome::Cancelled`](crate::protocol::job::Outcome::Cancelled).
+    Cancel(JobId),
     /// Reply to a client request.
     Reply { ticket: Ticket, reply: Reply },
     /// Propose a change to the cluster state through Raft. A proposal may be lost, so the node repeats it until the

@@ -118,6 +118,8 @@ pub enum Message {
     },
     /// The answer to [`Message::Forward`].
     Forwarded { tag: Tag, reply: Reply },
+    /// The sender no longer needs the answer to its [`Message::Read`], its [`Message::List`] or its forwarded read.
+    Cancel { tag: Tag },
     /// A request of an anti-entropy session, in which an owner compares its records with another owner.
     Sync {
         tag: Tag,
@@ -164,7 +166,7 @@ impl Message {
             Self::Written { tag, .. } | Self::Found { tag, .. } | Self::Listed { tag, .. } => *tag,
             Self::Forwarded { tag, .. } | Self::Synced { tag, .. } => *tag,
             Self::Paxos { tag, .. } | Self::Voted { tag, .. } => *tag,
-            Self::Claim { tag, .. } | Self::Claimed { tag, .. } => *tag,
+            Self::Claim { tag, .. } | Self::Claimed { tag, .. } | Self::Cancel { tag } => *tag,
             Self::Relay { write, .. } => write.tag(),
         }
     }
@@ -177,7 +179,7 @@ impl Message {
             Self::Listed { .. } | Self::Voted { .. } | Self::Claimed { .. } => true,
             Self::Write { .. } | Self::StoreHint { .. } | Self::Read { .. } | Self::List { .. } => false,
             Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } | Self::Paxos { .. } => false,
-            Self::Relay { .. } | Self::Claim { .. } => false,
+            Self::Relay { .. } | Self::Claim { .. } | Self::Cancel { .. } => false,
         }
     }
 }

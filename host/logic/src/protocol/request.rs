@@ -72,6 +72,9 @@ pub struct Request {
     pub last_seen: Option<Hlc>,
     /// The client may not read the keys that it writes, so no reply may depend on whether it has guessed a value.
     pub is_write_only: bool,
+    /// The node has served the first part of the client's call, so this request does not wait for its turn again. It is
+    /// not forwarded.
+    pub continues_call: bool,
     /// The coordinator sets this. It is not forwarded.
     pub turn: Turn,
     /// For a client's first attempt of a linearizable write: when the first node received it, in Unix milliseconds.
@@ -122,6 +125,7 @@ impl Request {
             may_be_first: false,
             last_seen: None,
             is_write_only: false,
+            continues_call: false,
             turn: Turn::Free,
             first_arrived_ms: None,
             context: None,

@@ -54,6 +54,7 @@ codes! {
     NodeSlow = "NODE_SLOW", Act, Node;
     NoReport = "NO_REPORT", Act, Node;
     PortFull = "PORT_FULL", Act, Node;
+    Overloaded = "OVERLOADED", Act, Node;
     ClockOffset = "CLOCK_OFFSET", Act, Node;
     TimestampsAhead = "TIMESTAMPS_AHEAD", Note, Node;
     Insecure = "INSECURE", Act, Node;

@@ -7,15 +7,38 @@ use axum::http::{HeaderMap, StatusCode};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use mks_format::fault::{Fault, Reason};
+use mks_logic::admission::SMALL_BYTES;
 use mks_logic::protocol::error::OpError;
-use mks_runtime::net::BudgetShare;
+use mks_runtime::net::{BudgetShare, BufferBudget, KeptUpload, MeteredBody};
 use mks_runtime::service::handle::Handle;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the body of a request may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size limit of a body that stands for no body.
 const PLACEHOLDER_BYTES_MAX: usize = 16;
+
+/// Makes a large body of known length wait for its memory before it is read. That memory stays reserved until the
+/// returned value is dropped.
+pub(super) fn meter(body: &mut Body, budget: &Arc<BufferBudget>) -> Option<KeptUpload> {
+    let length = large_length(body)?;
+    let mut metered = MeteredBody::of_length(std::mem::take(body), Arc::clone(budget), length);
+    let kept = metered.keep();
+    *body = Body::new(metered);
+    Some(kept)
+}
+
+fn large_length(body: &Body) -> Option<usize> {
+    usize::try_from(body.size_hint().exact()?).ok().filter(|length| *length > SMALL_BYTES)
+}
+
+fn unreadable(error: axum::Error) -> Refusal {
+    match error.into_inner().downcast::<tonic::Status>() {
+        Ok(refused) => (*refused).into(),
+        Err(error) => Fault::invalid(format!("the body can't be read: {error}")).into(),
+    }
+}
 
 /// Reads a body of up to `max` bytes, and checks it against the headers that describe it. `what` names the content in
 /// errors.
@@ -63,13 +86,14 @@ async fn receive(handle: &Handle, body: Body, what: &'static str, max: usize) ->
         return Err(too_large(announced).into());
     }
     let collect = async {
-        let mut share = BudgetShare::new(handle.buffer_budget.clone());
+        // `meter` has charged a large body of known length already.
+        let mut share = large_length(&body).is_none().then(|| BudgetShare::new(handle.buffer_budget.clone()));
         let mut chunks = body.into_data_stream();
         let mut all = BytesMut::new();
         let mut first = Bytes::new();
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| Fault::invalid(format!("the body can't be read: {error}")))?;
-            share.grow(chunk.len())?;
+            let chunk = chunk.map_err(unreadable)?;
+            share.iter_mut().try_for_each(|share| share.grow(chunk.len()))?;
             if first.is_empty() && all.is_empty() {
                 // Keep the first chunk without copying it. The chunks are copied into one buffer only if a second chunk
                 // arrives.

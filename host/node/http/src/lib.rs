@@ -43,6 +43,7 @@ use mks_runtime::security::{Caller, Connection, NO_ROUTE};
 use mks_runtime::service::handle::Handle;
 use mks_runtime::service::status;
 use mks_tls::Port;
+use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,11 +98,14 @@ async fn connection(
         return;
     };
     let router = TowerToHyperService::new(router);
-    let unread = Unread::new(handle.buffer_budget);
+    let budget = handle.buffer_budget;
+    let unread = Unread::new(Arc::clone(&budget));
     let metrics = handle.metrics;
     // With TLS, a browser has compared the name with the node's certificate.
     let is_plain = stream.plain().is_some();
-    let service = service_fn(|mut request: Request<Incoming>| {
+    let service = service_fn(|request: Request<Incoming>| {
+        let mut request = request.map(Body::new);
+        let upload = body::meter(request.body_mut(), &budget);
         if is_plain && let Some(host) = hosts.unknown(&request) {
             request.extensions_mut().insert(host);
         }
@@ -109,7 +113,13 @@ async fn connection(
         request.extensions_mut().insert(Arc::clone(&unread));
         let answer = router.call(request);
         let unread = Arc::clone(&unread);
-        Box::pin(async move { answer.await.map(|response| Outgoing::wrap(uncached(response), unread)) })
+        Box::pin(async move {
+            let Ok(response) = answer.await;
+            if let Some(upload) = upload.filter(|_| !response.status().is_success()) {
+                upload.end_refused();
+            }
+            Ok::<_, Infallible>(Outgoing::wrap(uncached(response), unread))
+        })
     });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())

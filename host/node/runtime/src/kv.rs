@@ -5,7 +5,7 @@ mod session;
 
 pub use session::SESSION_WINDOW;
 
-use crate::net::{CallLimits, OversizedMessages, Pool, Services, Stopping, Unread};
+use crate::net::{CallBegan, CallLimits, OversizedMessages, Pool, Services, Stopping, Unread};
 use crate::observe::metrics::Surface;
 use crate::observe::trace::Span;
 use crate::security::Caller;
@@ -33,6 +33,7 @@ use mks_proto::v1::{
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use session::Session;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -70,7 +71,7 @@ impl KvService {
         let unread = self.unread(&request);
         let caller = Caller::of(&request)?;
         let retried = is_repeated(request.metadata());
-        let timeout = timeout_of(request.metadata());
+        let timeout = time_left(&request);
         let span = handle
             .tracer
             .as_ref()
@@ -135,7 +136,7 @@ impl Kv for KvService {
     async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
         let caller = Caller::of(&request)?;
         let unread = self.unread(&request);
-        let timeout = timeout_of(request.metadata())?;
+        let timeout = time_left(&request)?;
         let results = get_many(&self.handle, &caller, unread, request.into_inner(), timeout).await;
         Ok(Response::new(results.inspect_err(|fault| self.count_malformed(fault))?))
     }
@@ -150,7 +151,7 @@ impl Kv for KvService {
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let caller = Caller::of(&request)?;
-        let timeout = timeout_of(request.metadata())?;
+        let timeout = time_left(&request)?;
         let page = delete_page(&self.handle, &caller, request.into_inner(), timeout).await;
         Ok(Response::new(page.inspect_err(|fault| self.count_malformed(fault))?))
     }
@@ -257,6 +258,17 @@ impl Kv for KvService {
         let stopping = self.stopping.clone();
         Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
     }
+}
+
+/// The time that the node may still spend on a call, if its client has named a timeout.
+fn time_left<M>(request: &Request<M>) -> Result<Option<Duration>, Fault> {
+    let spent = || request.extensions().get().map_or(Duration::ZERO, |CallBegan(at)| at.elapsed());
+    let Some(left) = timeout_of(request.metadata())?.map(|timeout| timeout.checked_sub(spent())) else {
+        return Ok(None);
+    };
+    let late =
+        "the call's timeout has passed before this node could read it. This attempt changed nothing; try again later";
+    left.map(Some).ok_or_else(|| Fault::new(Reason::Busy, late))
 }
 
 /// Whether the retry policy of a gRPC client, or Envoy, has sent this call before.

@@ -192,6 +192,7 @@ impl BootedNode {
             dots: Arc::default(),
             shadows: Arc::clone(self.basics.plugins.shadows()),
             clock: Arc::clone(&clock),
+            cancelled: Arc::default(),
             events: events.clone(),
         };
         let store = handle.store_stats();
@@ -224,6 +225,7 @@ impl BootedNode {
             metrics: Arc::clone(&self.basics.metrics),
             tracer: handle.tracer.clone(),
             lifecycle: Arc::clone(&handle.lifecycle),
+            buffer_budget: Arc::clone(&handle.buffer_budget),
             calls: queues.calls,
             operators: queues.operators,
             events: event_queue,

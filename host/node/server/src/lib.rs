@@ -66,7 +66,7 @@ use tokio::task::JoinSet;
 /// The conflict resolver of the keyspace that a new cluster starts with.
 const DEFAULT_RESOLVER: &str = "lww";
 /// The capacity of the event loop's queue of client requests. It is enough for a few iterations of the loop.
-const CALLS_MAX: usize = 4_096;
+const CALLS_MAX: usize = 16_384;
 /// The capacity of the event loop's queue of operators' requests for a repair or a scrub.
 const OPERATORS_MAX: usize = 16;
 /// The interval between progress messages in the log while startup reads or copies every record of the store.

@@ -391,6 +391,8 @@ struct LimitFields {
     operations_max: usize,
     #[serde(deserialize_with = "size::setting")]
     operations_bytes_max: usize,
+    #[serde(skip)]
+    window_min: u64,
     deadline_default_ms: u64,
     deadline_max_ms: u64,
     hedge_after_ms: u64,

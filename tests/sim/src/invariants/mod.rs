@@ -17,7 +17,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::{Effect, Input};
-use mks_logic::protocol::job::{Job, WriteJob};
+use mks_logic::protocol::job::{Job, JobId, WriteJob};
 use mks_logic::protocol::message::Message;
 use mks_logic::protocol::watch::Polled;
 use mks_logic::protocol::write::Write;
@@ -61,6 +61,11 @@ pub trait Invariant {
 
     /// Called after a node has processed an input, before the simulator runs the resulting sends and disk operations.
     fn after_step(&mut self, _sim: &SimState, _node: NodeId, _effects: &[Effect]) -> Verdict {
+        Ok(())
+    }
+
+    /// Called before a node's disk begins to read a record or a page.
+    fn read_begins(&mut self, _sim: &SimState, _node: NodeId, _job: JobId) -> Verdict {
         Ok(())
     }
 
@@ -130,6 +135,7 @@ pub trait Invariant {
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<durability::acks::Acks>::default(),
+        Box::<node::abandoned::Abandoned>::default(),
         Box::<durability::backups::Backups>::default(),
         Box::<consistency::writes::batches::BatchOrder>::default(),
         Box::<node::bounds::Bounds>::default(),

@@ -11,7 +11,7 @@ use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::model::time::Now;
 use mks_logic::node::Node;
-use mks_logic::protocol::job::WriteJob;
+use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::replica::Ports;
 use mks_logic::replica::scrub::StoredScrub;
 use mks_logic::salvage::Salvage;
@@ -56,6 +56,8 @@ pub struct Machine {
     pub log_lag_until: u64,
     /// Writes that wait for the next group commit.
     pub waiting: Vec<WriteJob>,
+    /// The disk jobs that the node has cancelled, and that have not ended.
+    pub cancelled: BTreeSet<JobId>,
     /// The CRDT operations that this node has run. Only the injected bug `Mutation::ApplyAgain` uses them.
     pub operations: Vec<Bytes>,
     /// The epoch up to which the injected bug `Mutation::PurgeEarly` has purged tombstones.
@@ -112,6 +114,7 @@ impl Machine {
             unsynced: Vec::new(),
             log_lag_until: 0,
             waiting: Vec::new(),
+            cancelled: BTreeSet::new(),
             operations: Vec::new(),
             purged_early: Epoch(0),
             committing: false,

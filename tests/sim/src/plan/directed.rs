@@ -6,6 +6,7 @@
 
 mod inspectors;
 mod losses;
+mod overload;
 
 use super::draw::usual_limits;
 use super::{MS, PaxosPlan, Plan, Rule, damage, recovery, regions};
@@ -83,6 +84,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("batches", |seed| busy(seed, Workload::Batches, &[Fault::SlowLink]), &[Bug::BatchReversed]),
     scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
+    scenario("overload", overload::plan, &[Bug::CancelIgnored]),
     scenario("sessions", sessions, &[Bug::SessionForgets]),
     scenario(
         "only-hints",

@@ -155,6 +155,7 @@ impl Plan {
             gossip: gossip(&mut rng),
             sessions_percent: SESSIONS_PERCENT,
             held_percent: 2,
+            abandoned_percent: 0,
             ..Self::calm(seed)
         }
         .variants()

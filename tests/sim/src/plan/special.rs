@@ -41,6 +41,7 @@ impl Plan {
             rests: false,
             touches: false,
             held_percent: 0,
+            abandoned_percent: 0,
             filter: None,
             paxos: None,
             backups: false,

@@ -26,6 +26,8 @@ const PAGES_PERCENT: u64 = 15;
 const KEEPS_PERCENT: u64 = 35;
 /// Share of runs with very small limits for background work.
 const SMALL_TABLES_PERCENT: u64 = 10;
+/// Share of runs in which requests must wait for their grants, and callers leave.
+const OVERLOAD_PERCENT: u64 = 15;
 /// The network faults that tombstone GC runs choose from.
 const GC_NETWORK_FAULTS: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
@@ -93,6 +95,7 @@ impl Plan {
             .old_disks()
             .small_tables()
             .lone_owners()
+            .overload()
     }
 
     /// Makes the epoch advance periodically under load, so that tombstone GC runs while faults are injected. An epoch
@@ -259,6 +262,17 @@ impl Plan {
         let mut rng = Rng::new(self.seed, part::KEEPS);
         if rng.chance(KEEPS_PERCENT) {
             self.limits.move_keep_ms = rng.pick(&[50, 300, 2_000]);
+        }
+        self
+    }
+
+    /// Gives the nodes of some runs so little room that few clients overload them, and lets callers leave.
+    fn overload(mut self) -> Self {
+        let mut rng = Rng::new(self.seed, part::OVERLOAD);
+        if !self.delete_once && rng.chance(OVERLOAD_PERCENT) {
+            self.limits.window_min = 1;
+            self.limits.operations_bytes_max = rng.pick(&[6_000, 20_000, 2 << 20]);
+            self.abandoned_percent = rng.pick(&[0, 5, 20]);
         }
         self
     }

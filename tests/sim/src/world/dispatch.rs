@@ -95,6 +95,9 @@ impl World {
             self.check(|invariant, sim| invariant.before_step(sim, id, &input));
         }
         let machine = &mut self.sim.machines[id.0 as usize - 1];
+        if let Input::Done(done) = &input {
+            machine.cancelled.remove(&done.job);
+        }
         let now = machine.now(now_us);
         let Some(node) = &mut machine.node else { return };
         self.report.steps += 1;
@@ -147,6 +150,8 @@ impl World {
                 }
                 self.submit_job(id, job);
             }
+            Effect::Cancel(_) if mutation == Some(Mutation::CancelIgnored) => {}
+            Effect::Cancel(job) => drop(self.machine(id).cancelled.insert(job)),
             Effect::Propose { .. } if self.sim.log.is_of_old_log(self.sim.machine(id).applied) => {}
             Effect::Propose { entry } => self.propose_lossy(entry),
             Effect::Reply { ticket, mut reply } => {

@@ -73,8 +73,16 @@ impl World {
     }
 
     pub(crate) fn read(&mut self, id: NodeId, job: ReadJob, delay: u64) {
-        let done = Job::Read(job).run(self.machine(id).ports());
+        let done = self.run_unless_cancelled(id, Job::Read(job));
         self.report_done(id, delay, done);
+    }
+
+    pub(crate) fn run_unless_cancelled(&mut self, id: NodeId, job: Job) -> Done {
+        if self.machine(id).cancelled.contains(&job.id()) {
+            return job.done(Outcome::Cancelled);
+        }
+        self.check(|invariant, sim| invariant.read_begins(sim, id, job.id()));
+        job.run(self.machine(id).ports())
     }
 
     fn write_soon(&mut self, id: NodeId, mut job: WriteJob) {

@@ -12,6 +12,7 @@ use crate::clients::operators::is_temp_write;
 use crate::invariants::Replied;
 use crate::mutation::Mutation;
 use crate::plan::MS;
+use crate::sim_state::Phase;
 use mks_logic::coordinator::retry::plausible_made_ms;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::Reply;
@@ -55,9 +56,19 @@ impl World {
                     self.schedule(10 * MS, Event::Client(client));
                 } else {
                     self.submit(node, ticket, request);
+                    self.may_abandon(node, ticket);
                 }
             }
             None => self.schedule(10 * MS, Event::Client(client)),
+        }
+    }
+
+    /// Lets some callers leave soon after they have sent their request. The reply then is what they assume.
+    fn may_abandon(&mut self, node: NodeId, ticket: Ticket) {
+        let percent = self.sim.plan.abandoned_percent;
+        if percent > 0 && self.sim.phase == Phase::Safety && self.rng.chance(percent) {
+            let after_us = self.rng.between(0, 2 * MS);
+            self.schedule_local(node, after_us, ProcessEvent::Input(Box::new(Input::Abandoned(vec![ticket]))));
         }
     }
 

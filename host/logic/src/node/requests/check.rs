@@ -1,4 +1,4 @@
-//! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
+//! Validates a request before it starts: its arguments, the rules of its keyspace, and the limits on sizes.
 
 use super::plugin::check_quarantine;
 use crate::cluster::{Duty, Keyspace};
@@ -17,20 +17,13 @@ use alloc::format;
 use bytes::Bytes;
 
 impl Node {
-    /// Rejects a request that is invalid, or for which the node has no capacity.
+    /// Rejects a request that is invalid.
     pub(crate) fn check_request(&self, request: &Request) -> Result<(), OpError> {
         if self.view.state.ring.is_none() {
             let joined = self.view.state.members.len() as u32;
             let expected = self.view.state.expect;
             return Err(OpError::Forming { joined, expected });
         }
-        let bytes = request.bytes();
-        // An idle node admits even a request that exceeds its memory limit. Otherwise that request could never run.
-        if self.ops.unreplied_bytes() > 0 && self.ops.unreplied_bytes() + bytes > self.view.limits.operations_bytes_max
-        {
-            return Err(OpError::Busy { operations: self.operations() as u64 });
-        }
-        self.check_capacity(request.operation.count() + self.reads_of_items(&request.operation))?;
         if request.deadline_ms == Some(0) {
             return Err(OpError::Invalid(
                 "the deadline of the request has already passed; this attempt changed nothing".into(),
@@ -54,7 +47,7 @@ impl Node {
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
             Operation::Touch { key } => self.check_touch(request, key),
             Operation::Get { key } => self.require(key, Feature::Get).and_then(|()| self.check_key(request, key)),
-            Operation::Batch { items } => self.check_batch(request, items, bytes),
+            Operation::Batch { items } => self.check_batch(request, items),
             Operation::Apply { key, operation } => self.check_typed(request, key, "the operation", operation),
             Operation::View { key, query } => self.check_typed(request, key, "the question", query),
             Operation::PutState { key, state } => self.check_typed(request, key, "the value", state),
@@ -76,12 +69,6 @@ impl Node {
         let running = self.operations();
         let is_full = running > 0 && running + more > self.view.limits.operations_max;
         if is_full { Err(OpError::Busy { operations: running as u64 }) } else { Ok(()) }
-    }
-
-    /// The number of a batch's items that write a CRDT. Each of them runs a quorum read as a second operation.
-    fn reads_of_items(&self, operation: &Operation) -> usize {
-        let Operation::Batch { items } = operation else { return 0 };
-        items.iter().filter(|item| self.is_crdt(&item.key)).count()
     }
 
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and
@@ -182,10 +169,10 @@ impl Node {
         })
     }
 
-    fn check_batch(&self, request: &Request, items: &[Item], bytes: usize) -> Result<(), OpError> {
+    fn check_batch(&self, request: &Request, items: &[Item]) -> Result<(), OpError> {
         let limits = &self.view.limits;
         too_large("the number of items of a batch", items.len(), limits.batch_items_max)?;
-        too_large("a batch", bytes, limits.batch_bytes_max)?;
+        too_large("a batch", request.bytes(), limits.batch_bytes_max)?;
         if items.is_empty() {
             return Err(OpError::Invalid("the batch is empty".into()));
         }

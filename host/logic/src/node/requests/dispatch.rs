@@ -1,10 +1,11 @@
-//! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
+//! Starts the requests of clients: the node admits each, and then coordinates it or forwards it to an owner.
 
 mod routing;
 mod restore;
 mod losses;
 mod batch;
 pub(crate) mod validation;
+mod entry;
 
 use super::dedup::{DedupResult, Retried};
 use super::plugin::PluginCall;
@@ -13,7 +14,7 @@ use crate::coordinator::quorum::QuorumOptions;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::kind::KeyspaceKind;
 use crate::model::time::Hlc;
-use crate::node::{Client, Node, Step, Waiter};
+use crate::node::{Client, Node, Step};
 use crate::port::{ResolverHash, Role};
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
@@ -54,17 +55,6 @@ impl Node {
                 self.check_capacity(1)?;
                 self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, Some(dedup)))
             }
-        }
-    }
-
-    /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
-    pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) {
-        self.relate_to_attempts(waiter, &mut request);
-        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
-        let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
-        let checked = self.check_request(&request).and_then(|()| self.check_loss(&request));
-        if let Err(error) = checked.and_then(|()| self.start_request(step, client, request)) {
-            self.reply(step, waiter, Err(error));
         }
     }
 

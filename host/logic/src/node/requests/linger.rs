@@ -84,7 +84,7 @@ impl Node {
             self.remember_unknown(tag);
         }
         self.create_hints(step, tag, ending);
-        self.ops.remove(tag);
+        self.remove_op(step, tag);
     }
 
     /// Marks the request id of a write as "outcome unknown", so that a retry resumes the same write.

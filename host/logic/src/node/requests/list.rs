@@ -14,7 +14,6 @@ use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::model::version::Version;
 use crate::node::placement::Readers;
-use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, States, TypeError};
 use crate::protocol::answer::Answer;
@@ -111,7 +110,7 @@ impl Node {
             } else if dead || self.span_may_lack_writes(&ask.span) {
                 self.on_listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
             } else {
-                let job = self.new_job(JobFor::Own(tag));
+                let job = self.new_read_job(self.view.me, tag);
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
             }
         }
@@ -209,7 +208,7 @@ impl Node {
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);
         }
-        let job = self.new_job(JobFor::Own(tag));
+        let job = self.new_read_job(self.view.me, tag);
         let Some(Op { deadline: until, kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
@@ -303,7 +302,7 @@ impl Node {
         let (began_us, _) = op.begun();
         match self.list_op(step.now.mono_us, op.listing().clone(), op.options()) {
             Ok(next) => {
-                let Some(Op { waiter, deadline, kind: OpKind::List(op), .. }) = self.ops.remove(tag) else {
+                let Some(Op { waiter, deadline, kind: OpKind::List(op), .. }) = self.remove_op(step, tag) else {
                     return impossible();
                 };
                 let next = next.began((began_us, self.view.state.epoch)).continuing(*op);

@@ -1,6 +1,9 @@
 //! The life cycle that all running operations share: deadlines, hedging, lost links, memory limits and the reply.
 
+mod cancel;
+
 use super::linger::Ending;
+use crate::admission::fits;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
@@ -169,6 +172,9 @@ impl Node {
     pub(crate) fn reply(&mut self, step: &mut Step<'_>, waiter: Waiter, reply: Reply) {
         let unknown = self.ops.unknown_outcomes.remove(&waiter);
         let reply = reply.map_err(|error| error.after(unknown));
+        if matches!(waiter, Waiter::Client(_) | Waiter::Peer { .. }) {
+            self.admission.release(step.now.mono_us, waiter, &reply);
+        }
         match waiter {
             Waiter::Client(ticket) => step.out.push(Effect::Reply { ticket, reply }),
             Waiter::Peer { node, tag } => self.send(step, node, Message::Forwarded { tag, reply }),
@@ -181,8 +187,10 @@ impl Node {
         }
     }
 
-    /// Records how much memory an operation uses. Returns false if that exceeds the node's limit.
+    /// Records how much memory an operation uses. Returns false if all operations together have far more than their
+    /// requests could reserve, because reads have found larger values than expected.
     pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize) -> bool {
-        self.ops.reserve_bytes(tag, bytes, self.view.limits.operations_bytes_max)
+        self.ops.set_bytes(tag, bytes);
+        fits(&self.view.limits, self.ops.unreplied_bytes().saturating_sub(bytes), bytes, true)
     }
 }

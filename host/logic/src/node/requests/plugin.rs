@@ -26,7 +26,6 @@ use crate::model::kind::{Feature, WhileFailing};
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, States, TypeError};
 use crate::protocol::answer::{Answer, Reply};
@@ -328,7 +327,7 @@ impl Node {
         if !self.reserve_bytes(tag, held) {
             return self.reject_busy(step, tag);
         }
-        let job = self.new_job(JobFor::Own(tag));
+        let job = self.new_read_job(self.view.me, tag);
         step.out.push(Effect::Disk(Job::Plugin(PluginJob { job, key, plugin, input, until })));
     }
 

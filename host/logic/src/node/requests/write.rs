@@ -365,7 +365,9 @@ impl Node {
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let me = self.view.me;
+        let has_memory = self.jobs.has_memory(&self.view.limits, op.write.version.value_bytes());
         let own_refusal = self.store_refusal(self.view.place_of(&op.write.key));
+        let own_refusal = own_refusal.or((!has_memory).then_some(Refused::Busy));
         let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };

@@ -1,15 +1,13 @@
 //! Tracks this node's unfinished disk jobs.
 
 use super::unsynced::Unsynced;
+use crate::admission::fits;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::NodeId;
+use crate::model::limits::Limits;
 use crate::protocol::job::JobId;
 use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
-
-/// Only values above this size count towards the memory limit of disk jobs. Smaller values need no accounting, because
-/// the number of jobs is limited.
-const LARGE_BYTES: usize = 4 << 10;
 
 /// Identifies which part of the node gets the outcome of a disk job. Hinted handoff has no variant here, because it
 /// tracks and limits its own jobs.
@@ -48,15 +46,25 @@ impl JobFor {
     }
 }
 
+#[derive(Debug)]
+struct RunningJob {
+    origin: JobFor,
+    /// The size of the value that the job writes, or of the page that it may read for a peer.
+    bytes: usize,
+    /// The request with which the job is cancelled.
+    request: Option<(NodeId, Tag)>,
+}
+
 /// The unfinished disk jobs of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
-    running: BTreeMap<JobId, JobFor>,
+    running: BTreeMap<JobId, RunningJob>,
     in_background: usize,
     for_peers: usize,
-    /// The value size in bytes of each running write job whose value is larger than [`LARGE_BYTES`].
-    large: BTreeMap<JobId, usize>,
-    large_bytes: usize,
+    /// The memory of all running jobs.
+    bytes: usize,
+    /// The jobs that only read, each with the coordinator and the tag of its request.
+    cancellable: BTreeSet<(NodeId, Tag, JobId)>,
     /// The receipt that each running write may store, and the same pairs ordered by receipt.
     receipts: BTreeMap<JobId, ReceiptId>,
     by_receipt: BTreeSet<(ReceiptId, JobId)>,
@@ -67,16 +75,36 @@ impl Jobs {
     pub(crate) fn insert(&mut self, job: JobId, origin: JobFor) {
         self.in_background += usize::from(origin.is_background());
         self.for_peers += usize::from(origin.is_for_peer());
-        self.running.insert(job, origin);
+        self.running.insert(job, RunningJob { origin, bytes: 0, request: None });
     }
 
-    /// Adds the size of a value to the memory total of pending disk writes, until the write `job` ends. Ignores values
-    /// of up to [`LARGE_BYTES`].
-    pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
-        if bytes > LARGE_BYTES {
-            self.large_bytes += bytes;
-            self.large.insert(job, bytes);
+    /// Counts `bytes` of memory until `job` ends.
+    pub(crate) fn note_bytes(&mut self, job: JobId, bytes: usize) {
+        if let Some(running) = self.running.get_mut(&job) {
+            running.bytes += bytes;
+            self.bytes += bytes;
         }
+    }
+
+    /// Lets `job` end with the request that `coordinator` runs under `tag`.
+    pub(crate) fn make_cancellable(&mut self, job: JobId, coordinator: NodeId, tag: Tag) {
+        if let Some(running) = self.running.get_mut(&job) {
+            running.request = Some((coordinator, tag));
+            self.cancellable.insert((coordinator, tag, job));
+        }
+    }
+
+    /// Notes that `job` has run, although its outcome may still wait for an fsync.
+    pub(crate) fn note_done(&mut self, job: JobId) {
+        if let Some((coordinator, tag)) = self.running.get_mut(&job).and_then(|running| running.request.take()) {
+            self.cancellable.remove(&(coordinator, tag, job));
+        }
+    }
+
+    /// Returns the jobs to cancel because a request has ended. Each is returned once.
+    pub(crate) fn take_cancellable(&mut self, coordinator: NodeId, tag: Tag) -> impl Iterator<Item = JobId> {
+        let jobs = (coordinator, tag, JobId(0))..=(coordinator, tag, JobId(u64::MAX));
+        self.cancellable.extract_if(jobs, |_| true).map(|(.., job)| job)
     }
 
     pub(crate) fn note_receipt(&mut self, job: JobId, id: ReceiptId) {
@@ -90,10 +118,10 @@ impl Jobs {
     }
 
     pub(crate) fn remove(&mut self, job: JobId) -> Option<JobFor> {
-        let origin = self.running.remove(&job)?;
+        let RunningJob { origin, bytes, .. } = self.running.remove(&job)?;
         self.in_background -= usize::from(origin.is_background());
         self.for_peers -= usize::from(origin.is_for_peer());
-        self.large_bytes -= self.large.remove(&job).unwrap_or(0);
+        self.bytes -= bytes;
         if let Some(id) = self.receipts.remove(&job) {
             self.by_receipt.remove(&(id, job));
         }
@@ -114,8 +142,9 @@ impl Jobs {
         self.for_peers
     }
 
-    pub(crate) const fn large_bytes(&self) -> usize {
-        self.large_bytes
+    /// Whether the disk queue has memory for a job of this size.
+    pub(crate) const fn has_memory(&self, limits: &Limits, bytes: usize) -> bool {
+        fits(limits, self.bytes, bytes, true)
     }
 
     /// Whether all disk jobs up to and including `job` have ended.

@@ -7,6 +7,8 @@ use crate::cluster::gossip::Dropped;
 pub struct Stats {
     /// Writes that were sent again with a later timestamp.
     pub retimestamps: u64,
+    /// Requests that admission has refused, because the node was overloaded.
+    pub shed: u64,
     /// Requests forwarded to an owner.
     pub forwards: u64,
     /// The number of full records that reads had to fetch. A read fetches a record if the owners' digests differ, or if
@@ -64,6 +66,10 @@ pub struct Load {
     pub lingering: usize,
     /// The size of the keys and values in the operations that have not replied yet.
     pub operations_bytes: usize,
+    /// Requests that wait for their grant.
+    pub waiting: usize,
+    /// The memory that the grants of running requests have reserved.
+    pub reserved_bytes: usize,
     /// Pending deadlines of operations.
     pub deadlines: usize,
     /// Unfinished disk jobs for clients. Background jobs are not counted, because some are always running.

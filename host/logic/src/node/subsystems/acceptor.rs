@@ -212,7 +212,7 @@ impl Acceptor {
             cx.stats.invalid_messages += 1;
             return Err(Vote::Refused(Refused::Damaged));
         }
-        if cx.jobs.large_bytes() >= cx.view.limits.operations_bytes_max {
+        if !cx.jobs.has_memory(&cx.view.limits, version.value_bytes()) {
             return Err(Vote::Refused(Refused::Busy));
         }
         self.check_ballot(cx, gc, recipient.node, hash, version.written, self.promises.ballot(hash))?;

@@ -54,7 +54,7 @@ pub(crate) fn submit_write(cx: &mut NodeContext<'_>, acceptor: &mut Acceptor, mu
             cx.jobs.unsynced.begin(job.job, key, version.written);
         }
     }
-    cx.jobs.note_value(job.job, version.value_bytes());
+    cx.jobs.note_bytes(job.job, version.value_bytes());
     if let Some(id) = *receipt {
         cx.jobs.note_receipt(job.job, id);
     }

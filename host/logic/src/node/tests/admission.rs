@@ -8,7 +8,7 @@ use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
-use crate::protocol::event::{Effect, Input};
+use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::job::Outcome;
 use crate::protocol::message::{ReadOutcome, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
@@ -68,22 +68,6 @@ fn an_invalid_request_is_refused() {
 }
 
 #[test]
-fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
-    let limits = Limits { operations_max: 2, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.submit(put("v"));
-    solo.submit(get());
-    assert_eq!(solo.refusal(get()), Err(OpError::Busy { operations: 2 }));
-    solo.store_local(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Stored);
-    let batch = Operation::Batch {
-        items: vec![Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None }; 2],
-    };
-    assert_eq!(solo.refusal(Request::new(batch)), Err(OpError::Busy { operations: 1 }), "a batch counts its items");
-    assert_eq!(sends(&solo.submit(get())).len(), 1);
-}
-
-#[test]
 fn queries_that_a_node_takes_over_stay_within_its_operation_limit() {
     let (mut state, key) = (formed(3, (3, 2, 2)), Key { keyspace: TALLIES, ..key("k") });
     state.keyspaces.get_mut(&TALLIES).unwrap().mode = KeyspaceMode::Linearizable;
@@ -108,29 +92,18 @@ fn a_batch_counts_each_delete_of_a_crdt_twice() {
         let item = |name: &&str| Item { key: key(name), value: None, context: None, expires_ms: None, condition: None };
         Request::new(Operation::Batch { items: names.iter().map(item).collect() })
     };
-    solo.submit(get());
-    assert_eq!(solo.refusal(deletes(&["a", "b", "c"])), Err(OpError::Busy { operations: 1 }));
+    solo.feed(Input::Client { ticket: Ticket(2), request: get() });
+    assert_eq!(solo.submit(deletes(&["a", "b", "c"])), [], "it waits");
+    solo.feed(Input::Abandoned(vec![Ticket(1)]));
     solo.submit(deletes(&["a", "b"]));
     assert_eq!(solo.node.operations(), 6, "the get, the batch, and two for each item");
 }
 
 #[test]
-fn values_of_writes_in_flight_are_bounded_in_bytes() {
-    let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.submit(put("123456789012"));
-    assert_eq!(sends(&first).len(), 2, "a single write may exceed the limit");
-    assert_eq!(solo.refusal(put("v")), Err(OpError::Busy { operations: 1 }));
-    solo.store_local(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Stored);
-    assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
-}
-
-#[test]
 fn values_of_reads_in_flight_are_bounded_in_bytes() {
-    let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
+    let limits = Limits { operations_bytes_max: 100_000, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some("123456789012"))));
+    let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some(&"v".repeat(250_000)))));
     let [first, second] = [solo.submit(get()), solo.submit(get())].map(|out| own_read(&out));
     assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "a single read may exceed it");
     let out = solo.feed(done(second, Outcome::Found(large())));

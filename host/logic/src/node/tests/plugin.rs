@@ -150,9 +150,13 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     assert!(matches!(reply(&out), Some(Err(OpError::Timeout { write: true, .. }))), "{out:?}");
     solo.submit(view());
     solo.node.view.limits.operations_max = 1;
-    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { write: true, .. })));
+    let mut after_waiting = |request| {
+        assert_eq!(solo.submit(Request { deadline_ms: Some(100), ..request }), []);
+        reply(&solo.after(50))
+    };
+    assert!(matches!(after_waiting(apply("a")), Some(Err(OpError::Timeout { write: true, .. }))));
     let new = Request { request_id: Some(8), ..apply("a") };
-    assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "a new request id has no earlier attempt");
+    assert!(matches!(after_waiting(new), Some(Err(OpError::Busy { .. }))), "a new request id has no earlier attempt");
 }
 
 #[test]

@@ -100,6 +100,8 @@ pub enum Outcome {
     Bound(Option<Hlc>),
     Decided(Box<Decision>),
     Packed(Box<PackOutcome>),
+    /// The job was cancelled before it began.
+    Cancelled,
 }
 
 /// A finished disk job, with its outcome and the key that the job changed. [`Job::done`] is the only constructor, and
@@ -268,7 +270,7 @@ impl Outcome {
             Self::Written(_) | Self::Found(_) | Self::Listed(_) | Self::Hinted(_) => {
                 self.refusal() == Some(Refused::Store)
             }
-            Self::Called(_) | Self::Decided(_) => false,
+            Self::Called(_) | Self::Decided(_) | Self::Cancelled => false,
             Self::Bound(bound) => bound.is_none(),
             Self::Packed(outcome) => matches!(**outcome, PackOutcome::Failed),
             Self::Compared(found) => matches!(found, Found::Damaged(_) | Found::Failed),

@@ -8,6 +8,7 @@
 //! - The background threads read at a low priority, for anti-entropy, scrubs and scans.
 //! - The plugin threads call plugins for reads, for linearizable operations, and ahead of slow writes.
 
+mod cancelled;
 mod digests;
 mod meta_cache;
 mod extra_readers;
@@ -23,6 +24,7 @@ mod shares;
 mod syncer;
 mod writer;
 
+pub use cancelled::CancelledJobs;
 pub use digests::SharedDigests;
 pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
@@ -30,7 +32,7 @@ pub use timing::StoreTimers;
 
 use fair_queue::QueueLimit;
 use mks_logic::model::limits::Limits;
-use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
+use mks_logic::protocol::job::{Done, Job, JobId, Outcome, Queue, ReadJob};
 use mks_logic::protocol::timing::DiskDelay;
 use mks_logic::replica;
 use mks_os::threads::Threads;
@@ -138,6 +140,16 @@ impl Disk {
             Queue::Plugin => return self.plugins.submit(&self.parts, job),
         }
         None
+    }
+
+    /// Lets a queued job end without running. A job that has begun ends as usual.
+    pub fn cancel(&self, job: JobId) {
+        self.parts.cancelled.insert(job);
+    }
+
+    /// Must be called with the result of each job.
+    pub fn note_done(&self, job: JobId) {
+        self.parts.cancelled.remove(job);
     }
 
     /// The number of jobs that wait for [`Disk::dispatch`].

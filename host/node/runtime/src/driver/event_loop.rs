@@ -8,16 +8,19 @@
 //! jobs, messages and replies while further input is ready, and then passes them on in batches. It never waits for a
 //! timer to fill a batch.
 
+mod publish;
+
 use crate::driver::disk::{Disk, SharedDigests};
 use crate::driver::event::{Event, PeerFrame};
 use crate::driver::pauses::Pauses;
 use crate::driver::peer::{Link, LinkParts};
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
+use crate::net::{BufferBudget, Reservation, Unread};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
-use crate::service::status::{self, SpeedMonitor};
-use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView, VIEW_PERIOD};
+use crate::service::status::SpeedMonitor;
+use crate::service::view::{ChangeView, NodeView, VIEW_PERIOD};
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Entry, State};
@@ -27,7 +30,7 @@ use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
-use mks_logic::protocol::job::{Done, HintCount, Job, PluginInput, PluginJob};
+use mks_logic::protocol::job::{Done, Job, PluginInput, PluginJob};
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_os::lifecycle::Lifecycle;
 use mks_registry::{Logs, Shadows};
@@ -53,13 +56,10 @@ const GATHER_FAILURES_MAX: usize = 8;
 const GATHER_PROBE_PERIOD: usize = 16;
 /// The loop passes on its output as soon as that has this many disk jobs, messages and replies.
 const GATHER_OUTPUT_MAX: usize = 256;
+/// The logic hears of the unwritten answers in multiples of this size, and so not after each small one.
+const UNWRITTEN_STEP_BYTES: usize = 64 << 10;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
-
-const FORKED: &str = "another node has other partition owners in the same epoch, so the two nodes refuse each other's \
-                      requests. One of them has applied the epoch log incorrectly: it is the node that most other \
-                      nodes name in this log message. Stop it, and replace it with a new node with an empty data \
-                      directory (`mks node replace`)";
 
 /// Why the event loop exited.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +98,8 @@ pub struct EventLoopParts {
     pub metrics: Arc<Metrics>,
     /// Creates the spans of traced requests. `None` if tracing is off.
     pub tracer: Option<Tracer>,
+    /// Counts the answers that clients have not read yet.
+    pub buffer_budget: Arc<BufferBudget>,
     /// Client requests from the gRPC and HTTP handlers.
     pub calls: mpsc::Receiver<Call>,
     /// Operator requests to start a repair or a scrub.
@@ -141,7 +143,11 @@ struct EventLoop {
     tickets: u64,
     waiting: BTreeMap<Ticket, PendingRequest>,
     /// The replies to single requests that wait for [`Self::flush`].
-    replies: Vec<(Waiter, Reply)>,
+    replies: Vec<(Waiter, Reply, Option<Reservation>)>,
+    /// Counts large replies on their way to their handlers.
+    unread: Arc<Unread>,
+    /// The size of the unwritten answers that the logic knows.
+    unwritten_bytes: usize,
     links: BTreeMap<NodeId, Link>,
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
@@ -177,6 +183,8 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
         tickets: 0,
         waiting: BTreeMap::new(),
         replies: Vec::new(),
+        unread: Unread::new(Arc::clone(&parts.buffer_budget)),
+        unwritten_bytes: 0,
         links: BTreeMap::new(),
         levels: BTreeMap::new(),
         addresses: AddressBook::new(parts.gossip.is_ipv6(), LOOKUP_PERIOD),
@@ -212,11 +220,13 @@ impl EventLoop {
         view.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut wake = std::pin::pin!(sleep_until(Instant::now()));
         loop {
+            self.report_unwritten();
             self.flush();
             if let Some(ended) = self.exit.take() {
                 return ended;
             }
             self.arm_timer(wake.as_mut());
+            let awaits_readers = self.unwritten_bytes > 0 && self.parts.node.waiting() > 0;
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return ExitReason::Stopped,
                 n = self.parts.events.recv_many(&mut events, EVENT_BATCH_MAX) => {
@@ -242,6 +252,7 @@ impl EventLoop {
                     self.apply_state(state);
                 }
                 () = self.addresses.update() => {}
+                () = self.parts.buffer_budget.answer_written(), if awaits_readers => {}
                 () = wake.as_mut() => self.step(Input::Tick),
                 held = self.pauses.release() => {
                     let now = self.parts.links.clock.now();
@@ -252,6 +263,7 @@ impl EventLoop {
                     if let Some(rates) = self.parts.lifecycle.new_rates.swap(None) {
                         self.step(Input::Rates(*rates));
                     }
+                    self.end_abandoned();
                     self.publish();
                     self.speed.observe(self.parts.me, &self.parts.state.load(), &self.parts.view.load(), due.elapsed());
                 }
@@ -268,7 +280,9 @@ impl EventLoop {
         }
         let mut misses = 0;
         for _ in 0..GATHER_ROUNDS_MAX {
-            if misses == GATHER_MISSES_MAX || !(1..GATHER_OUTPUT_MAX).contains(&self.held_back()) {
+            // Under overload, the other tasks could deliver input faster than this loop gets its turn.
+            let has_backlog = self.parts.calls.len() >= CALL_BATCH_MAX || self.parts.events.len() >= EVENT_BATCH_MAX;
+            if has_backlog || misses == GATHER_MISSES_MAX || !(1..GATHER_OUTPUT_MAX).contains(&self.held_back()) {
                 return;
             }
             tokio::task::yield_now().await;
@@ -300,7 +314,24 @@ impl EventLoop {
     fn flush(&mut self) {
         self.parts.disk.dispatch();
         self.links.values_mut().for_each(Link::flush);
-        self.replies.drain(..).for_each(|(waiter, reply)| waiter.answer(reply));
+        self.replies.drain(..).for_each(|(waiter, reply, memory)| waiter.answer_within(reply, memory));
+    }
+
+    /// Tells the logic how much memory the answers take that clients have not read, if that has changed.
+    fn report_unwritten(&mut self) {
+        let bytes = self.parts.buffer_budget.unwritten_bytes() / UNWRITTEN_STEP_BYTES * UNWRITTEN_STEP_BYTES;
+        if std::mem::replace(&mut self.unwritten_bytes, bytes) != bytes {
+            self.step(Input::Unwritten(bytes));
+        }
+    }
+
+    /// Tells the logic which requests have lost their callers. Their replies then count in no metric.
+    fn end_abandoned(&mut self) {
+        let gone = self.waiting.extract_if(.., |_, request| request.waiter.has_gone());
+        let tickets: Vec<Ticket> = gone.map(|(ticket, _)| ticket).collect();
+        if !tickets.is_empty() {
+            self.step(Input::Abandoned(tickets));
+        }
     }
 
     /// Sets the timer to the time at which the state machine next needs a tick. An early tick is harmless, so a pending
@@ -327,6 +358,7 @@ impl EventLoop {
             Event::Done(jobs) => {
                 let now = self.parts.links.clock.now();
                 jobs.into_iter().for_each(|done| self.step_at(now, Input::Done(done), None));
+                self.report_unwritten();
             }
             Event::StoreBroken(reason) => self.exit = Some(ExitReason::StoreBroken(reason)),
         }
@@ -348,6 +380,7 @@ impl EventLoop {
             let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
             self.step_at(now, Input::Peer { from, clock, message }, trace);
         }
+        self.report_unwritten();
     }
 
     fn call(&mut self, now: Now, call: Call) {
@@ -399,6 +432,9 @@ impl EventLoop {
             if let Some(traced) = &mut self.traced {
                 traced.input(&input, trace.take());
             }
+            if let Input::Done(done) = &input {
+                self.parts.disk.note_done(done.job);
+            }
             self.parts.node.step(now, input, &*self.parts.resolve, &mut effects);
             self.parts.links.clock.set_hlc(self.parts.node.clock());
             for effect in effects.drain(..) {
@@ -429,6 +465,7 @@ impl EventLoop {
                 }
                 self.done_at_once.extend(self.parts.disk.submit(job));
             }
+            Effect::Cancel(job) => self.parts.disk.cancel(job),
             // If the queue to the epoch log is full, drop the proposal. The node's state machine will make the proposal
             // again later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
@@ -445,7 +482,10 @@ impl EventLoop {
                 }
             }
             match waiter {
-                Waiter::One(_) => self.replies.push((waiter, reply)),
+                Waiter::One(_) => {
+                    let memory = self.unread.hold_in_transit(&reply);
+                    self.replies.push((waiter, reply, memory));
+                }
                 // A session charges each reply to its memory limit, and must do so before more requests are admitted.
                 Waiter::Session { .. } => waiter.answer(reply),
             }
@@ -493,93 +533,5 @@ impl EventLoop {
             self.exit = Some(ExitReason::Fenced(me));
         }
         self.publish();
-    }
-
-    /// Logs what the logic has noticed since the previous call, such as peers going down.
-    fn log_findings(&mut self) {
-        for (node, alive) in self.parts.node.take_liveness_changes() {
-            if alive {
-                tracing::info!(%node, "a node answers gossip");
-            } else {
-                tracing::warn!(%node, "a node does not answer gossip; requests go to the other owners");
-            }
-        }
-        let epoch = self.parts.state.load().epoch;
-        for node in self.parts.node.take_forked() {
-            if self.forked.insert(node, epoch) != Some(epoch) {
-                tracing::error!(%node, %epoch, "{FORKED}");
-            }
-        }
-        for key in self.parts.node.take_disputed_keys() {
-            if let Some(warning) = status::disputed(&self.parts.state.load(), &key) {
-                tracing::warn!("{warning}");
-            }
-        }
-    }
-
-    fn update_links(&self, now_us: u64) {
-        for (peer, link) in &self.links {
-            link.set_report(self.parts.node.speed_report());
-            link.set_round_trip(self.parts.node.delay_of(now_us, *peer).round_trip_us.unwrap_or(0));
-        }
-    }
-
-    /// Tells the logic how long the disk takes, publishes this node's status ([`NodeView`]), and updates the metrics.
-    fn publish(&mut self) {
-        self.step(Input::DiskDelay(self.parts.disk.take_delay()));
-        self.traced.iter_mut().for_each(Steps::expire);
-        self.log_findings();
-        let node = &self.parts.node;
-        let now = self.parts.links.clock.now();
-        let pending: BTreeMap<NodeId, HintCount> = node.hints().collect();
-        let needs_sync = node.needs_comparison();
-        let peer = |(node, alive, linked, clock_offset_ms)| {
-            let pending = pending.get(&node).copied().unwrap_or_default();
-            let needs_sync = needs_sync.get(&node).copied().unwrap_or_default();
-            PeerView {
-                node,
-                alive,
-                linked,
-                level: self.parts.node.level_of(node),
-                clock_offset_ms,
-                delay: self.parts.node.delay_of(now.mono_us, node),
-                pending,
-                needs_sync,
-            }
-        };
-        self.parts.view.store(Arc::new(NodeView {
-            incarnation: node.incarnation(),
-            hears_clocks: node.can_check_clock(),
-            clock_off_ms: node.clock_off(now),
-            expired_ms: node.expired_ms(now),
-            ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
-            peers: node.peers().map(peer).collect(),
-            own_delay: node.delay_of(now.mono_us, self.parts.me),
-            speed: self.speed.view(),
-            operations: node.operations() as u64,
-            yielded_percent: 100 - node.background_percent(),
-            sync: node.sync_stats(),
-            disputed: node.disputed_keys(now.mono_us),
-            scrub: ScrubView {
-                stats: node.scrub_stats(),
-                faults: node.disk_faults().copied().collect(),
-                wide_keys: node.wide_keys().cloned().collect(),
-            },
-            moves: node.moves(),
-            gc: Some(node.gc_progress()),
-            change: self.change,
-        }));
-        self.update_links(now.mono_us);
-        self.parts.disk.set_background_percent(node.background_percent());
-        let stats = self.parts.node.stats();
-        self.parts.metrics.logic(self.last_stats, stats);
-        self.last_stats = stats;
-        let sync = self.parts.node.sync_stats();
-        self.parts.metrics.sync(self.last_sync_stats, sync);
-        self.last_sync_stats = sync;
-        let scrub = self.parts.node.scrub_stats();
-        self.parts.metrics.scrub(self.last_scrub_stats, scrub);
-        self.last_scrub_stats = scrub;
-        self.parts.metrics.gc(&self.parts.state.load(), &self.parts.node.gc_progress());
     }
 }

@@ -3,7 +3,7 @@
 //! The server reads such a request before it reads that the caller has hung up. So after a pause, new writes are held
 //! back for a moment. One that began now would overwrite all that was written during the pause.
 
-use crate::service::call::{Call, Waiter};
+use crate::service::call::Call;
 use mks_logic::model::time::MonoUs;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -32,11 +32,7 @@ impl Pauses {
     /// Returns `call` if it may start now.
     pub(super) fn admit(&mut self, now_us: MonoUs, call: Call) -> Option<Call> {
         self.observe(now_us);
-        let has_gone = match &call.waiter {
-            Waiter::One(reply) => reply.is_closed(),
-            Waiter::Session { replies, .. } => replies.is_closed(),
-        };
-        if has_gone {
+        if call.waiter.has_gone() {
             return None;
         }
         if self.holds_until.is_none() || call.request.operation.reads() {
@@ -60,13 +56,13 @@ impl Pauses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::service::call::{HeldReply, Waiter};
     use mks_logic::model::id::{Key, KeyspaceId};
-    use mks_logic::protocol::answer::Reply;
     use mks_logic::protocol::operation::Operation;
     use mks_logic::protocol::request::Request;
     use tokio::sync::oneshot;
 
-    fn delete() -> (Call, oneshot::Receiver<Reply>) {
+    fn delete() -> (Call, oneshot::Receiver<HeldReply>) {
         let key = Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: "".into() };
         let (sender, caller) = oneshot::channel();
         (Call { request: Request::new(Operation::Delete { key }), waiter: Waiter::One(sender), trace: None }, caller)

@@ -187,7 +187,8 @@ impl<I> Session<I> {
         self.inbound = None;
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
             let fault =
-                Fault::new(Reason::Busy, "this node is stopping. This attempt changed nothing; ask another node");
+                Fault::new(Reason::Busy, "this node is stopping. This attempt changed nothing; ask another node")
+                    .with_cause(ErrorCause::Stopping);
             self.ready.push_back((convert::session_fault(id, fault), None));
         }
     }

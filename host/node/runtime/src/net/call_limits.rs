@@ -1,7 +1,7 @@
 //! The size limit and the timeout of a gRPC call.
 
 use mks_logic::model::limits::Limits;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The minimum server-side timeout of a call. Admin requests need this long, even if client deadlines are capped lower.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
@@ -20,6 +20,10 @@ pub const RESTORE_BYTES_MAX: usize = (64 << 20) + MESSAGE_OVERHEAD_BYTES;
 pub(super) const INSTALL_PATH: &str = "/mks.v1.Admin/InstallPlugin";
 /// The timeout of an upload, which is answered when the node has compiled the plugin and those before it.
 pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// When the headers of a call have arrived. Its client's timeout runs from then on, also while its message waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallBegan(pub(crate) Instant);
 
 /// The limits of one gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +45,24 @@ impl CallLimits {
             message_bytes_max: one.max(batch) + MESSAGE_OVERHEAD_BYTES,
             answer_timeout: Duration::from_millis(limits.deadline_max_ms).max(OPERATOR_WAIT) + CALL_GRACE,
         }
+    }
+}
+
+/// Parses the header `grpc-timeout`, which has 1 to 8 digits and a unit.
+pub(crate) fn parse_timeout(header: &[u8]) -> Option<Duration> {
+    let (unit, digits) = header.split_last()?;
+    if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
+    match unit {
+        b'H' => Some(Duration::from_secs(number * 3600)),
+        b'M' => Some(Duration::from_secs(number * 60)),
+        b'S' => Some(Duration::from_secs(number)),
+        b'm' => Some(Duration::from_millis(number)),
+        b'u' => Some(Duration::from_micros(number)),
+        b'n' => Some(Duration::from_nanos(number)),
+        _ => None,
     }
 }
 

@@ -5,6 +5,7 @@ mod pieces;
 mod files;
 mod authority;
 mod budget;
+mod upload;
 mod unread;
 mod outgoing;
 mod oversize;
@@ -14,6 +15,7 @@ mod services;
 mod serve;
 
 pub use budget::{BudgetShare, BufferBudget};
+pub(crate) use call_limits::{CallBegan, parse_timeout};
 pub use call_limits::{CallLimits, INSTALL_TIMEOUT, RESTORE_BYTES_MAX};
 pub(crate) use files::explain_full;
 pub use files::{files_max, store_files_max};
@@ -22,6 +24,7 @@ pub(crate) use oversize::OversizedMessages;
 pub use serve::{PortOptions, serve_routes};
 pub use services::Services;
 pub use unread::{Pool, Reservation, Unread};
+pub use upload::{KeptUpload, MeteredBody};
 
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};

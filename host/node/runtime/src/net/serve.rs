@@ -1,12 +1,15 @@
 //! The HTTP/2 server for gRPC, with the limits and timeouts that a port open to untrusted clients needs.
 
 use super::authority::AuthorityFilter;
-use super::budget::{BufferBudget, MeteredBody};
-use super::call_limits::{CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS};
+use super::budget::BufferBudget;
+use super::call_limits::{
+    CallBegan, CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS, parse_timeout,
+};
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;
+use super::upload::{CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
 use crate::net::{self, Admission, Rewound, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
@@ -22,7 +25,7 @@ use mks_tls::{CorkedStream, Port, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
@@ -30,6 +33,8 @@ use tonic::{Code, Status};
 
 /// The path of `Kv.Session`, the only gRPC method whose call survives an oversized message.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
+/// The start of the paths of the service `Kv`.
+const KV_PATH: &str = "/mks.v1.Kv/";
 /// The only gRPC method that a connection above the limit of the port may call.
 const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// A client above the limit of the port is asked to reconnect after this time. The port may have space by then.
@@ -55,9 +60,6 @@ const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
 /// cause resets too: a rejected message may have 64 frames in flight, and each may get one.
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
-/// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Both windows of the peer port. A link carries at most one window in each round trip, so this one exceeds TCP's send
 /// buffer. A caller without the cluster key is refused at its headers, and its data is discarded.
 const PEER_WINDOW_BYTES: u32 = 16 << 20;
@@ -152,8 +154,14 @@ impl Server {
         let metrics = self.metrics.clone();
         let stopping = self.stopping.clone();
         let unread = Unread::new(Arc::clone(&self.budget));
-        let served_connection =
-            Arc::new(ServedConnection { server: self, connection, admission, unread, used: AtomicBool::new(false) });
+        let served_connection = Arc::new(ServedConnection {
+            server: self,
+            connection,
+            admission,
+            unread,
+            uploads: Arc::default(),
+            used: AtomicBool::new(false),
+        });
         let served = Arc::clone(&served_connection);
         let service = service_fn(move |request| {
             let served_connection = Arc::clone(&served);
@@ -196,7 +204,7 @@ impl Server {
         }
     }
 
-    async fn call(&self, mut request: Request<Incoming>) -> Response<Body> {
+    async fn call(&self, mut request: Request<Incoming>, uploads: Arc<WaitingUploads>) -> Response<Body> {
         if !request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
             self.metrics.malformed(self.surface);
             let mut response = Response::new(Body::empty());
@@ -210,14 +218,21 @@ impl Server {
         let timeout = if request.uri().path() == INSTALL_PATH { INSTALL_TIMEOUT } else { self.limits.answer_timeout };
         let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
         let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
-        let request = request.map(|body| {
-            let body = SizeLimitedBody::new(body, bytes_max, refused);
-            Body::new(MeteredBody::new(body, Arc::clone(&self.budget), self.timeouts.message))
-        });
+        let has_one_message = request.uri().path().starts_with(KV_PATH) && refused.is_none();
+        let client_timeout = request.headers().get("grpc-timeout").and_then(|header| parse_timeout(header.as_bytes()));
+        let (mut head, body) = request.into_parts();
+        head.extensions.insert(CallBegan(Instant::now()));
+        let (body, budget) = (SizeLimitedBody::new(body, bytes_max, refused), Arc::clone(&self.budget));
+        let mut body = MeteredBody::of_messages(body, budget, uploads, self.timeouts.message, client_timeout);
+        let upload = has_one_message.then(|| body.keep());
+        let request = Request::from_parts(head, Body::new(body));
         let Ok(Ok(response)) = tokio::time::timeout(timeout, self.services.call(request)).await else {
             return Status::deadline_exceeded("no answer in time: the request arrived too slowly, or takes too long")
                 .into_http();
         };
+        if let (Some(upload), Some(_)) = (upload, code_of(&response)) {
+            upload.end_refused();
+        }
         if refused_undecoded(&response) {
             self.metrics.malformed(self.surface);
         }
@@ -231,6 +246,7 @@ struct ServedConnection {
     connection: Arc<Connection>,
     admission: Admission,
     unread: Arc<Unread>,
+    uploads: Arc<WaitingUploads>,
     /// Whether a call was accepted on this connection.
     used: AtomicBool,
 }
@@ -263,7 +279,7 @@ impl ServedConnection {
             record = caller.change_record();
             request.extensions_mut().insert(caller);
         }
-        let response = self.server.call(request).await;
+        let response = self.server.call(request, Arc::clone(&self.uploads)).await;
         if let Some(record) = &mut record {
             record.outcome = outcome_of(&response);
         }

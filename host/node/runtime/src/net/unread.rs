@@ -5,9 +5,10 @@
 //!   before each page of results.
 //! - While a memory pool is more than half full, connections whose clients have stopped reading are closed.
 
-use super::budget::{BufferBudget, SMALL_BYTES};
+use super::budget::BufferBudget;
 use mks_format::fault::{Fault, Reason};
 use mks_format::version::{current_bytes, current_values};
+use mks_logic::admission::SMALL_BYTES;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::{Answer, Reply};
 use parking_lot::Mutex;
@@ -36,6 +37,18 @@ pub enum Pool {
     Answers,
     /// The memory pool for the results of scans and watches.
     Streams,
+}
+
+impl BufferBudget {
+    /// The size of all answers that clients have not read yet, without the results of scans and watches.
+    pub(crate) fn unwritten_bytes(&self) -> usize {
+        self.unread[Pool::Answers as usize].load(Ordering::Relaxed)
+    }
+
+    /// Waits until [`Self::unwritten_bytes`] may have fallen. Only one task may wait.
+    pub(crate) async fn answer_written(&self) {
+        self.freed[Pool::Answers as usize].notified().await;
+    }
 }
 
 /// Tracks the response bytes that the client of one connection has not read.
@@ -94,6 +107,12 @@ impl Unread {
         Ok(held)
     }
 
+    /// Counts a large reply until its handler has it, so that the node starts no read for memory that is still taken.
+    pub(crate) fn hold_in_transit(self: &Arc<Self>, reply: &Reply) -> Option<Reservation> {
+        let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
+        (bytes > SMALL_BYTES).then(|| Reservation::new(Arc::clone(self), Pool::Answers, bytes))
+    }
+
     /// Checks that an answer of this size fits into the memory for unread answers now.
     pub fn check_fits(self: Arc<Self>, bytes: usize) -> Result<(), Fault> {
         Reservation::new(self, Pool::Answers, bytes).check()
@@ -112,7 +131,7 @@ impl Unread {
             if let Some(held) = self.try_reserve(self.budget.bytes_max) {
                 return held;
             }
-            self.budget.freed.notified().await;
+            self.budget.freed[Pool::Streams as usize].notified().await;
         }
     }
 
@@ -196,8 +215,8 @@ impl Reservation {
         for counters in [own, &budget.unread] {
             counters[self.pool as usize].fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         }
-        if self.pool == Pool::Streams && bytes < self.bytes {
-            budget.freed.notify_one();
+        if bytes < self.bytes {
+            budget.freed[self.pool as usize].notify_one();
         }
         self.bytes = bytes;
     }

@@ -12,11 +12,14 @@ use mks_logic::protocol::request::Request;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
+/// A reply, with the memory that it takes until its handler has it.
+pub type HeldReply = (Reply, Option<Reservation>);
+
 /// Where the event loop sends the reply to a request.
 #[derive(Debug)]
 pub enum Waiter {
     /// A single request, outside a session. Its handler waits for the reply on this channel.
-    One(oneshot::Sender<Reply>),
+    One(oneshot::Sender<HeldReply>),
     /// The request is one of many in a pipelined gRPC session. Replies may arrive in any order, so each reply carries
     /// the operation id that the client chose.
     Session {
@@ -48,9 +51,22 @@ pub struct SessionReply {
 
 impl Waiter {
     /// Delivers the reply, or drops it if the receiver is gone.
-    pub fn answer(self, mut reply: Reply) {
+    pub fn answer(self, reply: Reply) {
+        self.answer_within(reply, None);
+    }
+
+    /// Whether the caller has stopped waiting for the reply.
+    pub(crate) fn has_gone(&self) -> bool {
         match self {
-            Self::One(sender) => drop(sender.send(reply)),
+            Self::One(reply) => reply.is_closed(),
+            Self::Session { replies, .. } => replies.is_closed(),
+        }
+    }
+
+    /// Delivers a reply, for which `memory` stays reserved until its handler runs.
+    pub(crate) fn answer_within(self, mut reply: Reply, memory: Option<Reservation>) {
+        match self {
+            Self::One(sender) => drop(sender.send((reply, memory))),
             Self::Session { id, signer, disclosure, unread, replies } => {
                 disclosure.apply(&mut reply);
                 let reply = unread.hold(&mut reply).map(|held| (reply, held));

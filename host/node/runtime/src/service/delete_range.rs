@@ -51,7 +51,7 @@ pub async fn delete_page(
     let batch = BatchRequest { items: page.items.into_iter().map(delete).collect(), options };
     let batch = admit(handle, caller, batch, timeout).await?;
     let signer = handle.signer(&batch);
-    let reply = handle.call(batch).await;
+    let reply = handle.call(Request { continues_call: true, ..batch }).await;
     let session = signer.sign_session(&reply);
     tally(reply, this_page, page.next, session, |error| request_fault(handle, error))
 }

@@ -10,7 +10,8 @@ use crate::service::handle::Handle;
 use futures_util::future::join_all;
 use mks_format::fault::Fault;
 use mks_format::token::session_at_home;
-use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1::{GetManyRequest, GetManyResponse};
 use prost::Message as _;
@@ -26,7 +27,7 @@ const WAVE_MAX: usize = 128;
 /// call.
 ///
 /// # Errors
-/// If the request is invalid or not permitted, or the node has no memory for the first result.
+/// If the request is invalid or not permitted, the node is overloaded, or it has no memory for the first result.
 pub async fn get_many(
     handle: &Handle,
     caller: &Caller,
@@ -48,7 +49,13 @@ pub async fn get_many(
     let mut reservations = Vec::new();
     let mut bytes = 0;
     'waves: while gets.len() > 0 {
-        for (key, signer, mut reply) in join_all(gets.by_ref().take(wave).map(&read)).await {
+        let continues_call = !results.is_empty();
+        let replies = join_all(gets.by_ref().take(wave).map(|get| read(Request { continues_call, ..get }))).await;
+        // An overloaded node serves some calls whole, instead of a few keys of each.
+        if !continues_call && let Some((.., Err(busy))) = replies.iter().find(|(.., reply)| is_busy(reply)) {
+            return Err(busy.clone().into());
+        }
+        for (key, signer, mut reply) in replies {
             caller.charge(&reply);
             match Arc::clone(&unread).hold(&mut reply) {
                 Ok(reservation) => reservations.push(reservation),
@@ -73,4 +80,8 @@ pub async fn get_many(
     }
     let session = session.map(|session| handle.tokens.sign_session(handle.state.load().cluster, &session));
     Ok(GetManyResponse { results, session: session.unwrap_or_default() })
+}
+
+const fn is_busy(reply: &Reply) -> bool {
+    matches!(reply, Err(OpError::Busy { .. }))
 }

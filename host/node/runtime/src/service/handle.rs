@@ -229,7 +229,7 @@ impl Handle {
         let (sender, receiver) = oneshot::channel();
         let shutdown_error = self.shutdown_error(&request);
         self.submit(Call { request, waiter: Waiter::One(sender), trace });
-        receiver.await.unwrap_or(Err(shutdown_error))
+        receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
     }
 
     /// The error for a request that the event loop accepted but did not answer before it exited.

@@ -6,7 +6,7 @@ mod losses;
 mod memory;
 mod nodes;
 mod plugins;
-mod ports;
+mod refusals;
 mod regions;
 mod quorums;
 mod speed;
@@ -36,6 +36,7 @@ pub use waits::waits;
 use crate::observe::metrics::{Sample, SampleKind, plain};
 use crate::service::handle::Handle;
 use mks_format::warning::Warning;
+use mks_logic::model::id::Key;
 use std::cmp::Reverse;
 
 /// All warnings of this node, the most severe first.
@@ -49,7 +50,8 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(regions::warnings(handle, &state, is_ready));
     warnings.extend(nodes::warnings(handle, &state));
     warnings.extend(speed::warnings(handle));
-    warnings.extend(ports::warnings(handle));
+    warnings.extend(refusals::of_ports(handle));
+    warnings.extend(refusals::of_overload(handle, &state));
     warnings.extend(handle.security.warnings());
     // A node loads its plugins only once the upgrade is complete.
     if !state.awaits_upgrade() {
@@ -81,6 +83,16 @@ fn for_site(handle: &Handle, warning: Warning) -> Warning {
         machine: 0,
         steps: Vec::new(),
         ..warning
+    }
+}
+
+/// A key in quotes, with its sort key if it has one.
+fn key_text(key: &Key) -> String {
+    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
+    if key.sort_key.is_empty() {
+        text(&key.partition_key)
+    } else {
+        format!("{} with sort key {}", text(&key.partition_key), text(&key.sort_key))
     }
 }
 

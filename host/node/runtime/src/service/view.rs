@@ -1,5 +1,6 @@
 //! A snapshot of the node's state, which the event loop publishes for status pages and metrics.
 
+use mks_logic::admission::Overload;
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::node::{DiskFault, GcProgress, PeerDelay, ScrubStats, SyncStats};
 use mks_logic::protocol::job::{HintCount, WideKey};
@@ -60,6 +61,10 @@ pub struct NodeView {
     pub speed: SpeedView,
     /// The number of operations that this node is coordinating.
     pub operations: u64,
+    /// The number of requests that wait until this node admits them.
+    pub waiting: u64,
+    /// Where and when this node has last refused requests because of an overload.
+    pub overload: Option<(Overload, Instant)>,
     /// The percentage of its rate that background work gives up, because clients wait.
     pub yielded_percent: u8,
     /// Anti-entropy statistics.

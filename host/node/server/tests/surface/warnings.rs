@@ -208,6 +208,17 @@ async fn of_ceilings(seen: &mut Seen) {
     );
 }
 
+async fn of_overload(seen: &mut Seen) {
+    let node = FakeNode::start().await;
+    let key = Key { keyspace: KeyspaceId(1), partition_key: "cart".into(), sort_key: "".into() };
+    let overload = mks_logic::admission::Overload { keyspace: key.keyspace, busiest: Some(key) };
+    // The warning ends some seconds after this time, and the test may take longer.
+    let at = tokio::time::Instant::now() + std::time::Duration::from_secs(3_600);
+    edit_view(&node, |view| view.overload = Some((overload.clone(), at)));
+    seen.everywhere(&node, &[Code::Overloaded]).await;
+    assert!(mks(&node, &["status"]).await.text().contains("keyspace \"default\", where the busiest key is \"cart\""));
+}
+
 async fn of_backups(seen: &mut Seen) {
     let node = FakeNode::start().await;
     let (timing, failure) = (Timing { every_ms: 1_000, offset_ms: 0, keep: 0 }, Some("the disk is full".to_owned()));
@@ -276,6 +287,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     of_earlier_keyspaces(&mut seen).await;
     of_resources(&mut seen).await;
     of_ceilings(&mut seen).await;
+    of_overload(&mut seen).await;
     of_backups(&mut seen).await;
     of_security(&mut seen).await;
     assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);

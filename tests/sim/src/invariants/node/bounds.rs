@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 pub(crate) struct Bounds {
     /// The operations that the request may take with which each node has ceased to be idle.
     first_requests: BTreeMap<NodeId, usize>,
+    /// The operations that the request of the current step may take.
+    arriving: usize,
 }
 
 impl Invariant for Bounds {
@@ -22,11 +24,12 @@ impl Invariant for Bounds {
     }
 
     fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
-        if sim.machine(node).node.as_ref().is_some_and(|process| process.load().operations == 0) {
-            // Each item of a retry reads its key before it writes.
-            let of_retry = |request: &Request| if request.retried { 2 * request.operation.count() } else { 0 };
-            let operations = if let Input::Client { request, .. } = input { of_retry(request) } else { 0 };
-            self.first_requests.insert(node, operations);
+        let Some(process) = &sim.machine(node).node else { return Ok(()) };
+        // Each item of a retry reads its key before it writes.
+        let of_retry = |request: &Request| if request.retried { 2 * request.operation.count() } else { 0 };
+        self.arriving = if let Input::Client { request, .. } = input { of_retry(request) } else { 0 };
+        if process.operations() + process.waiting() == 0 {
+            self.first_requests.insert(node, self.arriving);
         }
         Ok(())
     }
@@ -35,6 +38,10 @@ impl Invariant for Bounds {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
         sim.count_checks(1);
         let load = process.load();
+        if load.waiting > 0 {
+            // A request that waits may start as soon as the node is idle.
+            self.first_requests.entry(node).and_modify(|first| *first = self.arriving.max(*first));
+        }
         let limits = &sim.plan.limits;
         // A node may legitimately exceed its load limits in three cases:
         // - Repairing a local record may queue one extra disk task for each sibling.
@@ -47,6 +54,8 @@ impl Invariant for Bounds {
         let operations = limits.operations_max.max(items).max(first_request) + further;
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX + ReceiptJob::RESERVE
+            && load.waiting <= limits.operations_max
+            && (load.operations > 0 || load.reserved_bytes == 0)
             && load.early <= limits.early_messages_max;
         // A write lingers beyond the limit for as long as its disk job allocates its dot.
         let fits = fits && load.lingering <= limits.lingering_max + load.jobs;

@@ -10,3 +10,4 @@ pub(super) mod digests;
 pub(super) mod meta_cache;
 pub(super) mod local;
 pub(super) mod refusals;
+pub(super) mod abandoned;

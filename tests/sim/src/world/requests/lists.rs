@@ -31,7 +31,7 @@ impl World {
         // In a third of the runs, one node sends all its tombstones, although it may omit them.
         job.ask.may_omit_tombstones &= !(self.sim.plan.seed.is_multiple_of(3) && id == NodeId(2));
         let ask = job.ask.clone();
-        let mut done = Job::List(job).run(self.machine(id).ports());
+        let mut done = self.run_unless_cancelled(id, Job::List(job));
         if let Outcome::Listed(PageOutcome::Page(page)) = &mut done.outcome {
             self.mutate_page(&ask, page);
         }

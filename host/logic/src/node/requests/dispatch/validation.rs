@@ -12,7 +12,6 @@ use crate::cluster::State;
 use crate::coordinator::retry::fingerprint;
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
-use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{InspectError, InspectedRow, ResolverHash, objection};
 use crate::protocol::error::OpError;
@@ -111,7 +110,7 @@ impl Node {
         }
         op.asked = (plugin, asked);
         let until = *deadline;
-        let job = self.new_job(JobFor::Own(tag));
+        let job = self.new_read_job(self.view.me, tag);
         step.out.push(Effect::Disk(Job::Plugin(PluginJob {
             job,
             key,

@@ -3,7 +3,6 @@
 use crate::coordinator::list::Found;
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
-use crate::node::shared::jobs::JobFor;
 use crate::node::{Node, Op, OpKind, Step};
 use crate::port::{Finding, InspectError};
 use crate::protocol::error::OpError;
@@ -32,7 +31,7 @@ impl Node {
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);
         }
-        let job = self.new_job(JobFor::Own(tag));
+        let job = self.new_read_job(self.view.me, tag);
         let Some(Op { deadline: until, kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };

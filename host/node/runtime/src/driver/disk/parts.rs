@@ -1,5 +1,6 @@
 //! What all disk threads share: the store, the plugins, and the channel to the event loop.
 
+use super::cancelled::CancelledJobs;
 use super::scrub;
 use super::timing::StoreTimers;
 use crate::driver::event::Event;
@@ -45,6 +46,8 @@ pub struct DiskParts {
     pub shadows: Arc<Shadows>,
     /// The node's clock, for the deadlines of plugin calls.
     pub clock: Arc<NodeClock>,
+    /// The jobs that must not begin any more.
+    pub cancelled: Arc<CancelledJobs>,
     /// Carries job results to the event loop.
     pub events: mpsc::Sender<Event>,
 }
@@ -83,10 +86,15 @@ impl DiskParts {
         }
     }
 
+    /// Runs a job on the calling thread, unless it was cancelled.
+    pub(super) fn execute(&self, job: Job) -> Done {
+        if self.cancelled.contains(job.id()) { job.done(Outcome::Cancelled) } else { job.run(self.ports()) }
+    }
+
     /// Runs one job and sends its result to the event loop. Returns false if the calling thread must stop.
     pub(super) fn run(&self, job: Job) -> bool {
         let scrub = if let Job::Scrub(job) = &job { Some(job.work.clone()) } else { None };
-        let done = job.run(self.ports());
+        let done = self.execute(job);
         if let (Some(work), Outcome::Scrubbed(outcome)) = (scrub, &done.outcome) {
             scrub::log_findings(self.partition_bits, &work, outcome);
         }

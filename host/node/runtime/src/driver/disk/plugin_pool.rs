@@ -139,6 +139,10 @@ fn draft_bytes(draft: &Draft) -> usize {
 
 /// Runs a job and reports its result. Calls that would start after `until` are refused as busy.
 fn run_job(parts: &DiskParts, keyspace: KeyspaceId, job: Job, until: Instant) {
+    if parts.cancelled.contains(job.id()) {
+        parts.report(vec![job.done(Outcome::Cancelled)]);
+        return;
+    }
     let calls = PluginCalls::new(parts, Purpose::Request { until });
     let done = if let Job::Plugin(read) = &job {
         let output = read.call(&calls, &calls, &calls);

@@ -1,7 +1,7 @@
 //! Fair scheduling of writes between keyspaces, so that a slow plugin can't monopolize the writer thread.
 //!
-//! One thread commits the writes of all keyspaces. A keyspace whose writes call a plugin gets its own queue, which
-//! keeps them in order.
+//! One thread commits the writes of all keyspaces. A keyspace whose writes call a plugin gets its own queue, in
+//! which keys take turns by the size of their values. The writes of one key keep their order.
 //!
 //! - Calls that are expected to be slow are made in a *dry run* on a plugin thread. Meanwhile the writer serves other
 //!   keyspaces. The commit then reuses the results.
@@ -11,7 +11,8 @@
 use super::fair_queue::{QueueLimit, SLOW_THRESHOLD, Slowness};
 use super::plugin_calls::PluginTimes;
 use super::plugin_pool::{DryRun, DryRunWrites};
-use mks_logic::model::id::KeyspaceId;
+use mks_logic::admission::{Turn, Turns};
+use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::protocol::job::{ApplyAction, WriteJob};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,6 +46,8 @@ const DRY_RUN_WRITES_MAX: usize = 64;
 const TURN_BYTES_MAX: usize = 1 << 20;
 /// The same limit for a keyspace's first dry run, and the lowest for any other.
 const TURN_BYTES_MIN: usize = 64 << 10;
+/// A plugin needs about as long for this many bytes of input as for the call itself.
+const BYTES_PER_COST: usize = 256;
 /// How often the writes that wait for a dry run are checked for lateness.
 const SHED_INTERVAL: Duration = Duration::from_millis(10);
 /// An owner does not know the deadline of a put. So a put waits for its merge for the default deadline divided by this.
@@ -70,12 +73,19 @@ pub(super) struct QueuedWrite {
     pub(super) queued_at: Instant,
     /// An operation on a data type is refused if it still waits for a dry run at this time.
     pub(super) start_by: Option<Instant>,
+    /// The scheduler sets this.
+    pub(super) turn: Turn,
 }
 
 impl QueuedWrite {
     /// Estimates the size of the plugin's input.
     fn input_bytes(&self) -> usize {
         self.own_bytes.max(self.stored_bytes.unwrap_or(0))
+    }
+
+    /// What the write takes from the turns of its key. The puts of a key stay together, because one call merges them.
+    fn cost(&self) -> u64 {
+        if self.is_merged() { 0 } else { 1 + (self.input_bytes() / BYTES_PER_COST) as u64 }
     }
 
     /// Whether a resolver merges this write's value with the stored ones.
@@ -109,6 +119,7 @@ enum Stage {
 struct KeyspaceQueue {
     waiting: VecDeque<QueuedWrite>,
     waiting_bytes: usize,
+    turns: Turns<Key>,
     stage: Stage,
     dry_run_writes: DryRunWrites,
     /// The size limit of a dry run. It is twice the input of the last one, as `cost` says little about larger inputs.
@@ -125,6 +136,7 @@ impl KeyspaceQueue {
         let mut queue = Self {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
+            turns: Turns::default(),
             stage: Stage::NoDryRun,
             dry_run_writes: DryRunWrites::default(),
             turn_bytes: TURN_BYTES_MIN,
@@ -147,9 +159,26 @@ impl KeyspaceQueue {
         if may_call_plugin(&write.job) { self.cost } else { Duration::ZERO }
     }
 
+    /// Queues a write by its turn, but behind those of a dry run.
+    fn push(&mut self, mut write: QueuedWrite) {
+        write.turn = self.turns.enter(write.job.write.key.clone(), write.cost());
+        let later = self.waiting.iter().skip(self.in_dry_run()).rev().take_while(|other| other.turn > write.turn);
+        let at = self.waiting.len() - later.count();
+        self.waiting_bytes += write.own_bytes;
+        self.waiting.insert(at, write);
+    }
+
+    const fn in_dry_run(&self) -> usize {
+        match self.stage {
+            Stage::NoDryRun => 0,
+            Stage::Running { writes } | Stage::Done { writes } => writes,
+        }
+    }
+
     fn pop(&mut self) -> Option<WriteJob> {
         let write = self.waiting.pop_front()?;
         self.waiting_bytes -= write.own_bytes;
+        self.turns.serve(&write.job.write.key, write.cost(), write.turn);
         Some(write.job)
     }
 
@@ -196,10 +225,7 @@ impl KeyspaceQueue {
             writes.clear();
             self.stage = Stage::Running { writes: 0 };
         }
-        match self.stage {
-            Stage::NoDryRun => 0,
-            Stage::Running { writes } | Stage::Done { writes } => writes,
-        }
+        self.in_dry_run()
     }
 
     /// Gives the next writes to a withdrawn dry run, which has kept its place in the queue of the plugin threads.
@@ -261,8 +287,7 @@ impl WriteScheduler {
         if is_full && write.needs_dry_run(now, queue.slowness) {
             self.refused.push(write.job);
         } else {
-            queue.waiting_bytes += write.own_bytes;
-            queue.waiting.push_back(write);
+            queue.push(write);
         }
         None
     }
@@ -332,9 +357,11 @@ impl WriteScheduler {
                     is_first && has_waited(self.default_deadline / MERGE_WAIT_DIVISOR) && has_space(&write.job);
                 if skips_merge && bytes < TURN_BYTES_MAX && unmerged.len() < WRITES_MAX {
                     bytes += write.input_bytes();
+                    queue.turns.withdraw(&write.job.write.key, write.cost());
                     write.job.policy.resolver = ResolverHash::NONE;
                     unmerged.push(write.job);
                 } else if !skips_merge && (must_go || write.is_late(now) || has_waited(self.default_deadline / 2)) {
+                    queue.turns.withdraw(&write.job.write.key, write.cost());
                     self.refused.push(write.job);
                 } else {
                     queue.waiting.push_back(write);
@@ -403,7 +430,7 @@ impl WriteScheduler {
 
     /// The sequence number of the oldest queued write. Writes are numbered in order of arrival.
     pub(super) fn oldest(&self) -> Option<u64> {
-        self.queues.values().filter_map(|queue| queue.waiting.front()).map(|write| write.arrival).min()
+        self.queues.values().flat_map(|queue| &queue.waiting).map(|write| write.arrival).min()
     }
 
     /// After a group commit, updates each keyspace's estimated plugin time per write, and pauses the slow keyspaces.

@@ -17,7 +17,7 @@ use mks_logic::port::{
 use mks_logic::protocol::job::{
     Apply, ApplyAction, BoundJob, JobId, MoveJob, MoveOutcome, MoveWork, PluginInput, PluginJob, PluginOutput, WriteJob,
 };
-use mks_logic::protocol::message::{Refused, WriteOutcome};
+use mks_logic::protocol::message::{Refused, Want, WriteOutcome};
 use mks_logic::protocol::write::{Write, WriteOrigin};
 use mks_os::clock::NodeClock;
 use mks_registry::Shadows;
@@ -116,6 +116,7 @@ impl Rig {
             dots: Arc::default(),
             shadows: Arc::new(Shadows::new(Arc::clone(&plugins) as _)),
             clock: NodeClock::new(0),
+            cancelled: Arc::default(),
             events: sender,
         };
         let limits = Limits { operations_max: 12, deadline_default_ms, ..Limits::default() };
@@ -213,6 +214,20 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
 fn operation(job: u64, keyspace: u8, until: MonoUs) -> Job {
     let apply = Apply { until: Some(until), ..Apply::new(ApplyAction::Operate(large(job))) };
     Job::Write(Box::new(WriteJob { apply: Some(apply), ..put(job, keyspace, Role::DataType) }))
+}
+
+#[tokio::test]
+async fn a_cancelled_job_does_not_begin() {
+    let mut rig = Rig::start();
+    rig.submit(view(1, STUCK, IN_A_DAY));
+    rig.wait_until_stuck().await;
+    rig.submit(view(2, STUCK, IN_A_DAY));
+    rig.submit(view(3, STUCK, IN_A_DAY));
+    [2, 9].into_iter().for_each(|job| rig.disk.cancel(JobId(job)));
+    rig.submit(Job::Read(ReadJob { job: JobId(9), key: key(OTHER), want: Want::Record }));
+    rig.serve_others_and_release().await;
+    assert_eq!([rig.outcome(2).await, rig.outcome(9).await], [Outcome::Cancelled, Outcome::Cancelled]);
+    assert_eq!(rig.value(3).await, Some(large(3)));
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use super::plugin_pool::{DryRunDone, PluginPool};
 use super::scheduler::{QueuedWrite, WriteScheduler, may_call_plugin};
 use super::shares;
 use super::syncer::CommittedGroup;
+use mks_logic::admission::Turn;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -113,7 +114,8 @@ impl Writer {
             }
             let begun = Instant::now();
             if begun >= self.maintenance_at || self.scheduler.is_draining {
-                if !run_maintenance(parts, &mut self.maintenance, self.scheduler.oldest()) {
+                let oldest = self.oldest_write();
+                if !run_maintenance(parts, &mut self.maintenance, oldest) {
                     return;
                 }
                 let pause = begun.elapsed() * MAINTENANCE_PAUSE_FACTOR;
@@ -122,9 +124,14 @@ impl Writer {
         }
     }
 
+    /// The arrival number of the oldest uncommitted write. The search is left out if no job waits for that write.
+    fn oldest_write(&self) -> Option<u64> {
+        if self.maintenance.is_empty() { None } else { self.scheduler.oldest() }
+    }
+
     /// Waits until there is work, and takes all input. Returns false if the node is stopping and no work is left.
     fn receive(&mut self, queue: &Receiver<WriterInput>) -> bool {
-        let oldest = self.scheduler.oldest();
+        let oldest = self.oldest_write();
         let maintenance_at = self.maintenance.iter().any(|job| job.may_run(oldest)).then_some(self.maintenance_at);
         let wake_times = [self.scheduler.next_wake(), self.scheduler.next_shed(), maintenance_at];
         let first = match wake_times.into_iter().flatten().min() {
@@ -170,6 +177,7 @@ impl Writer {
                         stored_bytes,
                         queued_at: now,
                         start_by,
+                        turn: Turn::default(),
                     };
                     writes.extend(self.scheduler.submit(now, write));
                 }

@@ -45,6 +45,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
         Message::Claimed { tag, answer: ClaimAnswer { taken_ms, has_rival } } => {
             (tag, Body::Claimed(wire::Claimed { taken_ms, has_rival }))
         }
+        Message::Cancel { tag } => (tag, Body::Cancel(wire::Cancel {})),
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
             let record = Record::of(version).with_superseded(&superseded).encode();
             let sync = durability == Durability::Sync;
@@ -129,6 +130,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let ring_digest = RingDigest(keep.ring_digest);
             Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
+        Body::Cancel(_) => Ok(Message::Cancel { tag }),
         Body::Claim(claim) => claim_from_wire(tag, &claim),
         Body::Claimed(wire::Claimed { taken_ms, has_rival }) => {
             Ok(Message::Claimed { tag, answer: ClaimAnswer { taken_ms, has_rival } })
@@ -324,12 +326,13 @@ mod tests {
     use mks_logic::protocol::operation::Operation;
     use mks_logic::protocol::request::Request;
 
-    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 7] {
+    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 8] {
         let known = (version.dot, Record::of(version.clone()));
         [
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: None },
             Message::Claim { tag, id: 7 << 76, is_timed: true, keyspace: KeyspaceId(2), partition: PartitionId(3) },
             Message::Claimed { tag, answer: ClaimAnswer { taken_ms: Some(0), has_rival: true } },
+            Message::Cancel { tag },
             Message::Claimed { tag, answer: ClaimAnswer { taken_ms: None, has_rival: false } },
             Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4), epoch: Some(Epoch(3)) },
             Message::Written { tag, outcome: WriteOutcome::DedupAnswer(None) },

@@ -159,6 +159,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         may_be_first: wire.may_be_first,
         last_seen: wire.last_seen.map(Hlc),
         is_write_only: wire.is_write_only,
+        continues_call: false,
         turn: Turn::Free,
         first_arrived_ms: wire.first_arrived_ms,
         origin: match (wire.restores, wire.undoes) {

@@ -82,6 +82,7 @@ pub(super) fn message_bytes(message: &Message) -> usize {
         Message::Dedup { .. }
         | Message::Claim { .. }
         | Message::Claimed { .. }
+        | Message::Cancel { .. }
         | Message::Written { .. }
         | Message::Read { .. }
         | Message::Found { .. }

@@ -62,6 +62,7 @@ pub struct Metrics {
     peer_messages_sent: Counter,
     peer_messages_received: Counter,
     retimestamps: Counter,
+    shed: Counter,
     forwards: Counter,
     records_fetched: Counter,
     hedges: Counter,
@@ -123,6 +124,7 @@ impl Metrics {
             peer_messages_sent: counter(r, "peer_messages_sent", "Messages sent to other nodes"),
             peer_messages_received: counter(r, "peer_messages_received", "Messages received from other nodes"),
             retimestamps: counter(r, "restamps", "Writes sent again, because their key had a later timestamp"),
+            shed: counter(r, "requests_shed", "Requests refused with BUSY, because the node was overloaded"),
             forwards: counter(r, "forwards", "Requests forwarded to an owner of their key"),
             records_fetched: counter(
                 r,
@@ -233,6 +235,7 @@ impl Metrics {
     /// Increments the request counters by the difference between two snapshots of the node's statistics.
     pub fn logic(&self, before: Stats, now: Stats) {
         self.retimestamps.inc_by(now.retimestamps - before.retimestamps);
+        self.shed.inc_by(now.shed - before.shed);
         self.forwards.inc_by(now.forwards - before.forwards);
         self.records_fetched.inc_by(now.records_fetched - before.records_fetched);
         self.hedges.inc_by(now.hedges - before.hedges);

@@ -1,5 +1,6 @@
 //! Parses the `grpc-timeout` header, which states how long the client waits.
 
+use crate::net::parse_timeout;
 use mks_format::fault::{Fault, Reason};
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
@@ -14,7 +15,7 @@ const TRAVEL_SHARE: u32 = 20;
 /// If the timeout is zero or malformed. gRPC prescribes 1 to 8 digits and a unit.
 pub fn timeout_of(metadata: &MetadataMap) -> Result<Option<Duration>, Fault> {
     let Some(header) = metadata.get("grpc-timeout") else { return Ok(None) };
-    let timeout = parse(header.as_bytes()).ok_or_else(|| {
+    let timeout = parse_timeout(header.as_bytes()).ok_or_else(|| {
         Fault::invalid(format!("grpc-timeout is {header:?}; it must be 1 to 8 digits and one of the units H M S m u n"))
     })?;
     if timeout.is_zero() {
@@ -24,23 +25,6 @@ pub fn timeout_of(metadata: &MetadataMap) -> Result<Option<Duration>, Fault> {
         ));
     }
     Ok(Some(timeout - timeout / TRAVEL_SHARE))
-}
-
-fn parse(header: &[u8]) -> Option<Duration> {
-    let (unit, digits) = header.split_last()?;
-    if !(1..=8).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
-    match unit {
-        b'H' => Some(Duration::from_secs(number * 3600)),
-        b'M' => Some(Duration::from_secs(number * 60)),
-        b'S' => Some(Duration::from_secs(number)),
-        b'm' => Some(Duration::from_millis(number)),
-        b'u' => Some(Duration::from_micros(number)),
-        b'n' => Some(Duration::from_nanos(number)),
-        _ => None,
-    }
 }
 
 #[cfg(test)]

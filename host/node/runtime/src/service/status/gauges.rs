@@ -36,6 +36,7 @@ pub async fn gauges(handle: &Handle) -> Vec<Sample> {
         gauge("partitions_owned", "Partitions that this node owns", owned),
         gauge("moves_partitions_left", "Partitions of the cluster that still move", waits().count() as u64),
         gauge("moves_bytes_left", "Bytes that still move, estimated from this node's own partitions", bytes_left),
+        gauge("requests_waiting", "Requests that wait until this node admits them", handle.view.load().waiting),
         gauge("background_percent", "Percentage of its rate at which background work runs now", background.into()),
     ];
     if let Some(disk) = store.disk {

@@ -50,10 +50,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
 #[must_use]
 pub fn disputed(state: &State, key: &Key) -> Option<String> {
     let Keyspace { name, resolver, .. } = state.keyspaces.get(&key.keyspace)?;
-    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
-    let sort_key =
-        if key.sort_key.is_empty() { String::new() } else { format!(" with sort key {}", text(&key.sort_key)) };
-    let key = text(&key.partition_key) + &sort_key;
+    let key = super::key_text(key);
     Some(format!(
         "anti-entropy repairs key {key} of keyspace {name:?} again and again: the resolver {resolver} does not give \
          the same result on all owners, so their copies differ. Check it with `mks plugin check`, and alter the \

@@ -11,6 +11,7 @@ use mks_format::fault::{Fault, Reason, Retry};
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
+use mks_proto::v1::ErrorCause;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +134,7 @@ fn deliver_within<T: Send + 'static>(
         };
         let ended = tokio::select! {
             ended = send_all => ended,
-            () = stops => Err(cut("this node is stopping")),
+            () = stops => Err(cut("this node is stopping").with_cause(ErrorCause::Stopping)),
             () = sender.closed() => Ok(()),
         };
         drop(slot);

@@ -26,6 +26,7 @@ fn write(arrival: u64, of: (KeyspaceId, ResolverHash), role: Role) -> QueuedWrit
         stored_bytes: Some(0),
         queued_at: Instant::now(),
         start_by: None,
+        turn: Turn::default(),
     }
 }
 
@@ -209,4 +210,20 @@ fn a_stopping_node_makes_no_slow_call_and_keeps_replicated_states() {
     scheduler.drain(now + DEADLINE);
     assert_eq!(shed(&mut scheduler, now + DEADLINE), (vec![3], vec![2]));
     assert_eq!((scheduler.due(now + DEADLINE).len(), scheduler.oldest()), (1, None));
+}
+
+#[test]
+fn a_small_value_overtakes_the_backlog_of_a_large_one_but_not_its_dry_run() {
+    let (mut scheduler, now) = (scheduler(), Instant::now());
+    let patch = |arrival, key: &'static str, stored_bytes| {
+        let mut write = QueuedWrite { stored_bytes: Some(stored_bytes), ..write(arrival, SLOW, Role::DataType) };
+        write.job.apply = Some(Apply::new(ApplyAction::Operate("patch".into())));
+        write.job.write.key.partition_key = key.into();
+        write
+    };
+    (1..=4).for_each(|arrival| assert!(scheduler.submit(now, patch(arrival, "large", 100_000)).is_none()));
+    assert_eq!(scheduler.dry_runs(now).len(), 1);
+    (5..=6).for_each(|arrival| assert!(scheduler.submit(now, patch(arrival, "small", 10)).is_none()));
+    let order: Vec<_> = scheduler.queues[&SLOW.0].waiting.iter().map(|write| write.arrival).collect();
+    assert_eq!((order, scheduler.oldest()), (vec![1, 5, 6, 2, 3, 4], Some(1)));
 }

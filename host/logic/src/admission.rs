@@ -1,0 +1,381 @@
+//! Admission control: decides when a node starts a request, and refuses those that it can't serve in time.
+//!
+//! A request starts only with a *grant*, which reserves its memory and its place in the window of its flow. Until then
+//! it waits here, where it has done nothing and can be refused. `docs/design/overload.md` explains the rules.
+
+mod turns;
+mod demand;
+mod window;
+
+pub use demand::BYTES_PER_COST;
+pub(crate) use demand::Demand;
+pub use turns::{Turn, Turns};
+pub use window::{Started, Window};
+
+use crate::model::id::{Key, KeyspaceId};
+use crate::model::limits::Limits;
+use crate::model::time::MonoUs;
+use crate::protocol::answer::Reply;
+use crate::protocol::error::WriteEffect;
+use crate::protocol::request::Request;
+use alloc::collections::{BTreeMap, BTreeSet};
+use demand::{Class, FlowId, named_key, turn_key};
+
+/// Work that needs at most this much memory is small. It is admitted while large work has used up the budget.
+pub const SMALL_BYTES: usize = 64 << 10;
+/// The memory of a waiting request apart from its keys and values. Most of it is that of its call in the server.
+const WAITING_OVERHEAD_BYTES: usize = 4 << 10;
+/// The size that the reads of a new flow are expected to find.
+const VALUE_BYTES_FIRST: usize = 8 << 10;
+/// Each read lowers the expected size by this fraction, unless it has found more.
+const VALUE_DECAY_DIVISOR: usize = 128;
+
+/// The most memory that all work of a node may hold, if it is to take further work of the size `bytes`.
+///
+/// Work that `is_admitted` on some node gets more, because a refusal would waste what was done for it.
+pub(crate) const fn bytes_max(limits: &Limits, bytes: usize, is_admitted: bool) -> usize {
+    limits.operations_bytes_max.saturating_mul(1 + (bytes <= SMALL_BYTES) as usize + is_admitted as usize)
+}
+
+/// Whether `bytes` more fit beside the memory that is `held`. Work that runs alone always fits, or it could never run.
+pub(crate) const fn fits(limits: &Limits, held: usize, bytes: usize, is_admitted: bool) -> bool {
+    held == 0 || held + bytes <= bytes_max(limits, bytes, is_admitted)
+}
+
+/// What the running operations of a node have in fact. It can be more than their requests have reserved.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage<'a> {
+    pub(crate) limits: &'a Limits,
+    pub(crate) operations: usize,
+    pub(crate) bytes: usize,
+}
+
+/// The keyspace in which a node has refused the most requests.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Overload {
+    pub keyspace: KeyspaceId,
+    /// The key for which most of its requests wait, if one stands out.
+    pub busiest: Option<Key>,
+}
+
+/// A request that has not started.
+#[derive(Debug)]
+pub(crate) struct Pending<W> {
+    pub(crate) waiter: W,
+    pub(crate) deadline: MonoUs,
+    pub(crate) request: Request,
+}
+
+/// What becomes of a waiting request.
+#[derive(Debug)]
+pub(crate) enum Verdict<W> {
+    Start(Pending<W>),
+    Refuse(Pending<W>),
+}
+
+/// Who waits for a request, with a number that rises with each request. A peer may send one request twice.
+type RequestKey<W> = (W, u64);
+
+#[derive(Debug)]
+struct Grant {
+    flow: FlowId,
+    bytes: usize,
+    /// `None` for a forwarded request, which counts in the window of the node that has forwarded it.
+    started: Option<Started>,
+}
+
+#[derive(Debug)]
+struct Waiting<W> {
+    pending: Pending<W>,
+    demand: Demand,
+    cost: u64,
+    key: u64,
+    turn: Turn,
+    start_by: MonoUs,
+}
+
+#[derive(Debug)]
+struct Flow<W> {
+    window: Window,
+    /// The size of the largest value that recent reads of one key have found. Zero in other flows.
+    value_bytes: usize,
+    turns: Turns<u64>,
+    queue: BTreeSet<(Turn, u64, W)>,
+    waiting_bytes: usize,
+    refused: u64,
+}
+
+/// The grants and the waiting requests of one node. `W` says who waits for a reply.
+#[derive(Debug)]
+pub(crate) struct Admission<W> {
+    flows: BTreeMap<FlowId, Flow<W>>,
+    requests: u64,
+    grants: BTreeMap<RequestKey<W>, Grant>,
+    reserved_bytes: usize,
+    /// The size of the answers that the server has not written to its clients yet.
+    pub(crate) unwritten_bytes: usize,
+    waiting: BTreeMap<RequestKey<W>, Waiting<W>>,
+    waiting_bytes: usize,
+    waiting_operations: usize,
+    expiries: BTreeSet<(MonoUs, RequestKey<W>)>,
+    /// The flows that have waiting requests.
+    backlogged: BTreeSet<FlowId>,
+    /// The cost that each keyspace with waiting requests has started, on the scale of `virtual_cost`.
+    served: BTreeMap<KeyspaceId, u64>,
+    /// The highest served cost with which a request has started. Idle time earns a keyspace no credit.
+    virtual_cost: u64,
+}
+
+impl<W> Default for Admission<W> {
+    fn default() -> Self {
+        Self {
+            flows: BTreeMap::new(),
+            requests: 0,
+            grants: BTreeMap::new(),
+            reserved_bytes: 0,
+            unwritten_bytes: 0,
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+            waiting_operations: 0,
+            expiries: BTreeSet::new(),
+            backlogged: BTreeSet::new(),
+            served: BTreeMap::new(),
+            virtual_cost: 0,
+        }
+    }
+}
+
+impl<W: Copy + Ord> Admission<W> {
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(crate) const fn reserved_bytes(&self) -> usize {
+        self.reserved_bytes
+    }
+
+    pub(crate) fn has_grant(&self, waiter: W) -> bool {
+        self.grants.range((waiter, 0)..=(waiter, u64::MAX)).next().is_some()
+    }
+
+    /// Gives a client's request its grant at once, unless it or an earlier one must wait.
+    pub(crate) fn try_start(&mut self, now: MonoUs, client: (W, MonoUs), demand: &Demand, usage: Usage<'_>) -> bool {
+        let flow = self.flow(demand.flow, usage.limits);
+        flow.window.advance(now);
+        let (is_open, value_bytes) = (flow.window.is_open(0), flow.value_bytes);
+        let starts = is_open && self.waiting.is_empty() && self.has_room(demand, value_bytes, usage, false);
+        if starts {
+            self.grant(client.0, demand, Some((now, client.1)));
+        }
+        starts
+    }
+
+    /// Gives a grant, if there is room, to a request that was forwarded, or continues a call that has begun. It never
+    /// waits: it has waited before, and two nodes could each hold the memory that the other's requests wait for.
+    ///
+    /// `timing` is the current time and the deadline, if the request counts in this node's window.
+    pub(crate) fn try_continue(
+        &mut self,
+        waiter: W,
+        demand: &Demand,
+        usage: Usage<'_>,
+        timing: Option<(MonoUs, MonoUs)>,
+    ) -> bool {
+        let value_bytes = self.flow(demand.flow, usage.limits).value_bytes;
+        let starts = self.has_room(demand, value_bytes, usage, true);
+        if starts {
+            self.grant(waiter, demand, timing);
+        }
+        starts
+    }
+
+    /// Lets a request wait, for half its time at most. Returns it if its turn would probably come too late.
+    pub(crate) fn enqueue(&mut self, now: MonoUs, pending: Pending<W>, demand: Demand) -> Option<Pending<W>> {
+        let Some(flow) = self.flows.get_mut(&demand.flow) else { return Some(pending) };
+        let (key, left_us) = (turn_key(&pending.request.operation), pending.deadline.saturating_sub(now));
+        // The estimate keeps a margin to the limit, so that few requests wait in vain. And the longer a request may
+        // wait, the longer a queue must have lasted to be more than a burst.
+        let wait_us = flow.window.time_for(now, flow.turns.cost_before(&key), left_us / 12);
+        if wait_us.is_some_and(|wait_us| wait_us > left_us / 3) {
+            flow.refused += 1;
+            return Some(pending);
+        }
+        self.requests += 1;
+        let (id, cost, start_by) = ((pending.waiter, self.requests), demand.cost(flow.value_bytes), now + left_us / 2);
+        let turn = flow.turns.enter(key, cost);
+        flow.queue.insert((turn, id.1, id.0));
+        flow.waiting_bytes += demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        self.waiting_bytes += demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        self.waiting_operations += demand.operations;
+        self.backlogged.insert(demand.flow);
+        self.served.entry(demand.flow.keyspace).or_insert(self.virtual_cost);
+        self.expiries.insert((start_by, id));
+        self.waiting.insert(id, Waiting { pending, demand, cost, key, turn, start_by });
+        None
+    }
+
+    /// The next waiting request that starts, or is refused. Call this after each step until it returns `None`.
+    pub(crate) fn next(&mut self, now: MonoUs, usage: Usage<'_>) -> Option<Verdict<W>> {
+        let (start_by, oldest) = *self.expiries.first()?;
+        // A request that arrives without time to wait still gets its one chance below.
+        if start_by < now {
+            return self.refuse(oldest);
+        }
+        if let Some(id) = self.next_to_start(now, usage) {
+            let Waiting { pending, demand, cost, .. } = self.remove(id, true)?;
+            if let Some(served) = self.served.get_mut(&demand.flow.keyspace) {
+                self.virtual_cost = self.virtual_cost.max(*served);
+                *served += cost;
+            }
+            self.grant(pending.waiter, &demand, Some((now, pending.deadline)));
+            return Some(Verdict::Start(pending));
+        }
+        if start_by == now {
+            return self.refuse(oldest);
+        }
+        let is_full = self.waiting_operations > usage.limits.operations_max
+            || self.waiting_bytes > usage.limits.operations_bytes_max;
+        if !is_full || self.waiting.len() == 1 {
+            return None;
+        }
+        // The flow that takes the most of the queue loses the request that would start last.
+        let flows = self.backlogged.iter().filter_map(|id| self.flows.get(id));
+        let (_, number, waiter) = *flows.max_by_key(|flow| flow.waiting_bytes)?.queue.last()?;
+        self.refuse((waiter, number))
+    }
+
+    /// When [`Self::next`] may have a verdict although nothing else has happened.
+    pub(crate) fn next_wake(&self) -> Option<MonoUs> {
+        let (start_by, _) = self.expiries.first()?;
+        let windows = self.backlogged.iter().filter_map(|id| self.flows.get(id)).map(|flow| flow.window.next_wake());
+        windows.chain([*start_by]).min()
+    }
+
+    /// Removes the waiting request of `waiter`, if there is one.
+    pub(crate) fn withdraw(&mut self, waiter: W) -> Option<Pending<W>> {
+        let (id, _) = self.waiting.range((waiter, 0)..=(waiter, u64::MAX)).next()?;
+        self.remove(*id, false).map(|waiting| waiting.pending)
+    }
+
+    /// Ends the grant of the request that gets `reply`, if it has one.
+    pub(crate) fn release(&mut self, now: MonoUs, waiter: W, reply: &Reply) {
+        let Some((_, grant)) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next() else {
+            return;
+        };
+        self.reserved_bytes -= grant.bytes;
+        let Some(flow) = self.flows.get_mut(&grant.flow) else { return };
+        if let (Class::Read, Ok(answer)) = (grant.flow.class, reply) {
+            flow.value_bytes = answer.read_bytes().max(flow.value_bytes - flow.value_bytes / VALUE_DECAY_DIVISOR);
+        }
+        if let Some(started) = grant.started {
+            let was_served = reply.as_ref().err().is_none_or(|error| error.effect() == WriteEffect::Rejected);
+            flow.window.end(now, started, was_served);
+        }
+    }
+
+    /// Forgets the flows of keyspaces that no longer exist, unless requests are running or waiting.
+    pub(crate) fn forget_dropped(&mut self, exists: impl Fn(&KeyspaceId) -> bool) {
+        let is_used = |id: &FlowId| self.backlogged.contains(id) || self.grants.values().any(|grant| grant.flow == *id);
+        self.flows.retain(|id, _| exists(&id.keyspace) || is_used(id));
+    }
+
+    /// Where the most requests were refused since the last call.
+    pub(crate) fn take_overload(&mut self) -> Option<Overload> {
+        let refusals = self.flows.iter_mut().map(|(id, flow)| (core::mem::take(&mut flow.refused), *id));
+        let (_, id) = refusals.max().filter(|(refused, _)| *refused > 0)?;
+        let busiest = self.flows.get(&id)?.turns.busiest().and_then(|key| {
+            let waiting = self.waiting.values().find(|waiting| waiting.demand.flow == id && waiting.key == *key)?;
+            named_key(&waiting.pending.request.operation)
+        });
+        Some(Overload { keyspace: id.keyspace, busiest })
+    }
+
+    fn flow(&mut self, id: FlowId, limits: &Limits) -> &mut Flow<W> {
+        self.flows.entry(id).or_insert_with(|| Flow {
+            window: Window::new(limits.window_min),
+            value_bytes: if id.class == Class::Read { VALUE_BYTES_FIRST } else { 0 },
+            turns: Turns::default(),
+            queue: BTreeSet::new(),
+            waiting_bytes: 0,
+            refused: 0,
+        })
+    }
+
+    fn has_room(&self, demand: &Demand, value_bytes: usize, usage: Usage<'_>, is_admitted: bool) -> bool {
+        // A client that does not read its answers must not stop the writes of others.
+        let unwritten = if demand.flow.class == Class::Write || is_admitted { 0 } else { self.unwritten_bytes };
+        let held = self.reserved_bytes.max(usage.bytes) + unwritten;
+        let has_operations =
+            usage.operations == 0 || usage.operations + demand.operations <= usage.limits.operations_max;
+        has_operations && fits(usage.limits, held, demand.bytes(value_bytes), is_admitted)
+    }
+
+    /// `timing` is the current time and the deadline of a request that counts in its window.
+    fn grant(&mut self, waiter: W, demand: &Demand, timing: Option<(MonoUs, MonoUs)>) {
+        let Some(flow) = self.flows.get_mut(&demand.flow) else { return };
+        let (bytes, cost) = (demand.bytes(flow.value_bytes), demand.cost(flow.value_bytes));
+        let started = timing.map(|(now, deadline)| flow.window.start(now, cost, deadline));
+        self.reserved_bytes += bytes;
+        self.requests += 1;
+        self.grants.insert((waiter, self.requests), Grant { flow: demand.flow, bytes, started });
+    }
+
+    /// Among the requests whose windows are open, the one whose keyspace has been served least. If there is no room for
+    /// it, only small ones may pass it, so that it gets the memory that becomes free.
+    fn next_to_start(&mut self, now: MonoUs, usage: Usage<'_>) -> Option<RequestKey<W>> {
+        let mut largest_limit = 0;
+        for id in &self.backlogged {
+            let window = &mut self.flows.get_mut(id)?.window;
+            window.advance(now);
+            largest_limit = largest_limit.max(window.limit().unwrap_or(0));
+        }
+        // The queues of a busy flow delay the others too. Their windows must not shrink to nothing beside it.
+        let share = largest_limit / 2;
+        let candidates = self.backlogged.iter().filter_map(|id| {
+            let flow = self.flows.get(id).filter(|flow| flow.window.is_open(share))?;
+            let (_, number, waiter) = *flow.queue.first()?;
+            let demand = &self.waiting.get(&(waiter, number))?.demand;
+            let rank = (*self.served.get(&id.keyspace)?, number, waiter);
+            let is_small = demand.bytes(flow.value_bytes) <= SMALL_BYTES && demand.operations <= 2;
+            Some((rank, is_small, self.has_room(demand, flow.value_bytes, usage, false)))
+        });
+        let first = candidates.clone().min();
+        let passing = || candidates.filter(|(_, is_small, has_room)| *is_small && *has_room).min();
+        let next = first.filter(|(.., has_room)| *has_room).or_else(passing);
+        if next.is_none() {
+            for id in &self.backlogged {
+                self.flows.get_mut(id)?.window.note_waiting();
+            }
+        }
+        next.map(|((_, number, waiter), ..)| (waiter, number))
+    }
+
+    fn refuse(&mut self, id: RequestKey<W>) -> Option<Verdict<W>> {
+        let Waiting { pending, demand, .. } = self.remove(id, false)?;
+        self.flows.get_mut(&demand.flow)?.refused += 1;
+        Some(Verdict::Refuse(pending))
+    }
+
+    fn remove(&mut self, id: RequestKey<W>, starts: bool) -> Option<Waiting<W>> {
+        let waiting = self.waiting.remove(&id)?;
+        let Waiting { demand, cost, key, turn, start_by, .. } = &waiting;
+        let flow = self.flows.get_mut(&demand.flow)?;
+        if starts {
+            flow.turns.serve(key, *cost, *turn);
+        } else {
+            flow.turns.withdraw(key, *cost);
+        }
+        flow.queue.remove(&(*turn, id.1, id.0));
+        flow.waiting_bytes -= demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        self.waiting_bytes -= demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        self.waiting_operations -= demand.operations;
+        self.expiries.remove(&(*start_by, id));
+        if flow.queue.is_empty() {
+            self.backlogged.remove(&demand.flow);
+            if !self.backlogged.iter().any(|flow| flow.keyspace == demand.flow.keyspace) {
+                self.served.remove(&demand.flow.keyspace);
+            }
+        }
+        Some(waiting)
+    }
+}

@@ -1,0 +1,102 @@
+//! What a request needs of its coordinator: how much work it is, and how much memory it may take.
+
+use crate::model::id::{Key, KeyspaceId};
+use crate::model::limits::Limits;
+use crate::protocol::operation::{Operation, OperationKind, Target};
+use crate::protocol::page::partition_key_end;
+use crate::protocol::reach::Reach;
+use crate::protocol::request::Request;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// One unit of cost is a get or a put of a small value. So are this many bytes of values, and this many rows of a page.
+pub const BYTES_PER_COST: usize = 16 << 10;
+const ROWS_PER_COST: u32 = 16;
+/// The cost of reading a watcher's changes, whose number is not known in advance.
+const CHANGES_COST: u64 = 4;
+
+/// Requests that take similar paths through a node, and so have similar latencies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Class {
+    Read,
+    Write,
+    Range,
+    Scan,
+    Watch,
+}
+
+/// The requests of one class in one keyspace. Each flow has its own window and its own queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct FlowId {
+    pub(super) keyspace: KeyspaceId,
+    pub(super) class: Class,
+    /// Whether the requests may wait for another region.
+    may_be_far: bool,
+}
+
+/// What one request needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    pub(super) flow: FlowId,
+    /// The work, without that for the values which a read will find.
+    cost: u64,
+    /// How much the request counts towards [`Limits::operations_max`].
+    pub(super) operations: usize,
+    /// The size of the request itself.
+    pub(super) own_bytes: usize,
+    /// The size limit of its page, if it reads one.
+    page_bytes: usize,
+}
+
+impl Demand {
+    /// A batch belongs to the keyspace of its first item.
+    pub(crate) fn of(request: &Request, operations: usize, limits: &Limits) -> Self {
+        let own_bytes = request.bytes();
+        let rows_cost = |rows: u32| u64::from(rows.min(limits.page_records_max).div_ceil(ROWS_PER_COST)).max(1);
+        let (class, cost, page_bytes) = match (&request.operation, request.operation.kind()) {
+            (Operation::List(listing), OperationKind::Range) => {
+                (Class::Range, rows_cost(listing.limit), limits.page_bytes_max)
+            }
+            (Operation::List(listing), _) => (Class::Scan, rows_cost(listing.limit), limits.page_bytes_max),
+            (Operation::Pack(_), _) => (Class::Scan, rows_cost(u32::MAX), limits.page_bytes_max),
+            (Operation::Watch(_), _) => (Class::Watch, CHANGES_COST, limits.page_bytes_max),
+            (operation, _) if operation.reads() => (Class::Read, 1, 0),
+            (operation, _) => (Class::Write, (operation.count() + own_bytes / BYTES_PER_COST) as u64, 0),
+        };
+        let keyspace = match request.operation.target() {
+            Target::Key(key, _) => key.keyspace,
+            Target::Span(span) => span.keyspace,
+            Target::Items(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
+        };
+        let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
+        Self { flow: FlowId { keyspace, class, may_be_far }, cost, operations, own_bytes, page_bytes }
+    }
+
+    /// The cost, if a read of one key is expected to find `value_bytes`.
+    pub(super) const fn cost(&self, value_bytes: usize) -> u64 {
+        self.cost + (value_bytes / BYTES_PER_COST) as u64
+    }
+
+    /// The memory to reserve, if a read of one key is expected to find `value_bytes`.
+    pub(super) const fn bytes(&self, value_bytes: usize) -> usize {
+        self.own_bytes + self.page_bytes + value_bytes
+    }
+}
+
+/// A hash of the key by which a request takes turns. A range has its partition key, and a batch its first key.
+pub(super) fn turn_key(operation: &Operation) -> u64 {
+    let of_key = |key: &Key| xxh3_64_with_seed(&key.sort_key, xxh3_64(&key.partition_key));
+    match operation.target() {
+        Target::Key(key, _) => of_key(key),
+        Target::Span(span) => xxh3_64(&span.start[..partition_key_end(&span.start).unwrap_or(span.start.len())]),
+        Target::Items(items) => items.first().map_or(0, |item| of_key(&item.key)),
+    }
+}
+
+/// The key of a request, or the partition key of a range. `None` for a scan.
+pub(super) fn named_key(operation: &Operation) -> Option<Key> {
+    match operation.target() {
+        Target::Key(key, _) => Some(key.clone()),
+        Target::Span(span) => Key::from_engine_key(&span.start[..partition_key_end(&span.start)?]),
+        Target::Items(items) => items.first().map(|item| item.key.clone()),
+    }
+}

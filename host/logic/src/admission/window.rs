@@ -1,0 +1,304 @@
+//! Limits the running work of one flow to what the cluster finishes without long queues.
+//!
+//! A flow has no limit until most of its requests exceed a target latency. By Little's law, it then needs its rate
+//! times that target in flight. More would only wait at the owners, where nothing can be refused cheaply any more.
+
+use crate::model::time::MonoUs;
+
+/// The target latency is twice the latency without load, plus this time. It lets group commits grow large.
+const SLACK_US: u64 = 20_000;
+/// A request counts against the window for one or two periods of this many target latencies. One that runs longer
+/// waits for a failed node or for its turn, and must not hold up those that don't.
+const PERIOD_TARGETS: u64 = 4;
+/// A full window grows by its minimum divided by this in each interval, so that competing flows become equal.
+const GROWTH_DIVISOR: u64 = 4;
+/// The rate of a flow is measured over about this time.
+const RATE_US: u64 = 1_000_000;
+
+/// What a window must know about a request when it ends.
+#[derive(Clone, Copy, Debug)]
+pub struct Started {
+    cost: u64,
+    at: MonoUs,
+    deadline: MonoUs,
+    period: u64,
+    /// Whether so little of the flow was running that it can't have caused a queue.
+    is_unloaded: bool,
+}
+
+impl Started {
+    /// Measures the latency only from `now` on, because the request has waited for its client so far.
+    pub const fn restart_clock(&mut self, now: MonoUs) {
+        self.at = now;
+    }
+}
+
+/// The requests that were served in one interval. All sums are weighted by cost.
+#[derive(Clone, Copy, Debug, Default)]
+struct Interval {
+    began: MonoUs,
+    cost: u64,
+    slow: u64,
+    unloaded: u64,
+    latency_us: u64,
+    target_us: u64,
+    /// Whether a request had to wait, so that the flow was served at its highest rate.
+    was_full: bool,
+}
+
+/// The cost that a flow has finished while its requests had to wait.
+#[derive(Clone, Copy, Debug)]
+struct Rate {
+    since: MonoUs,
+    cost: u64,
+    us: u64,
+}
+
+/// The congestion window of one flow.
+#[derive(Debug)]
+pub struct Window {
+    min: u64,
+    limit: Option<u64>,
+    /// The latency without load. `None` until a request was served.
+    base_us: Option<u64>,
+    running: u64,
+    /// The running cost that has started in the current period, and in the one before.
+    counted: [u64; 2],
+    period: u64,
+    period_ends: MonoUs,
+    interval: Interval,
+    rate: Option<Rate>,
+}
+
+impl Window {
+    /// A window that never limits the running cost to less than `min`.
+    #[must_use]
+    pub fn new(min: u64) -> Self {
+        Self {
+            min,
+            limit: None,
+            base_us: None,
+            running: 0,
+            counted: [0; 2],
+            period: 0,
+            period_ends: 0,
+            interval: Interval::default(),
+            rate: None,
+        }
+    }
+
+    pub(super) const fn limit(&self) -> Option<u64> {
+        self.limit
+    }
+
+    /// The time at which running requests stop counting, so that others may start.
+    pub(super) const fn next_wake(&self) -> MonoUs {
+        self.period_ends
+    }
+
+    /// Whether a request may start. The flow may run the cost `share` in any case.
+    #[must_use]
+    pub fn is_open(&self, share: u64) -> bool {
+        self.limit.is_none_or(|limit| self.counted[0] + self.counted[1] < limit.max(share))
+    }
+
+    /// Notes that a request has had to wait.
+    pub const fn note_waiting(&mut self) {
+        self.interval.was_full = true;
+    }
+
+    /// How long the flow needs for `cost`. `None` unless its requests have had to wait for at least `for_us`.
+    pub(super) fn time_for(&self, now: MonoUs, cost: u64, for_us: u64) -> Option<u64> {
+        let rate = self.rate.filter(|rate| now >= rate.since + for_us)?;
+        cost.saturating_mul(rate.us).checked_div(rate.cost)
+    }
+
+    /// Counts a request until [`Self::end`].
+    pub fn start(&mut self, now: MonoUs, cost: u64, deadline: MonoUs) -> Started {
+        let is_unloaded = self.running < self.min;
+        self.running += cost;
+        self.counted[0] += cost;
+        Started { cost, at: now, deadline, period: self.period, is_unloaded }
+    }
+
+    /// Ends a request. Only one that `was_served` tells anything about the load: others may have met a failed node.
+    pub fn end(&mut self, now: MonoUs, started: Started, was_served: bool) {
+        let Started { cost, at, deadline, period, is_unloaded } = started;
+        if was_served {
+            let latency_us = now.saturating_sub(at);
+            let base_us = *self.base_us.get_or_insert(latency_us);
+            // A short deadline leaves less time for queues.
+            let spare_us = deadline.saturating_sub(at + base_us) / 2;
+            let target_us = self.target_us().min(base_us + spare_us);
+            let interval = &mut self.interval;
+            interval.cost += cost;
+            interval.slow += if latency_us > target_us { cost } else { 0 };
+            interval.unloaded += if is_unloaded { cost } else { 0 };
+            interval.latency_us += cost * latency_us;
+            interval.target_us += cost * target_us;
+        }
+        self.running -= cost;
+        if let Some(counted) = self.counted.get_mut((self.period - period) as usize) {
+            *counted -= cost;
+        }
+        self.advance(now);
+    }
+
+    /// Ends the period and the interval if their time is over.
+    pub fn advance(&mut self, now: MonoUs) {
+        if now >= self.period_ends {
+            self.period += 1;
+            self.counted = [0, self.counted[0]];
+            self.period_ends = now + PERIOD_TARGETS * self.target_us();
+        }
+        // Requests that take longer than the interval must not look as if one interval had been enough for them.
+        let has_result = self.interval.cost > 0 || self.running == 0;
+        if has_result && now >= self.interval.began + self.target_us() {
+            let ended = core::mem::replace(&mut self.interval, Interval { began: now, ..Interval::default() });
+            self.measure_rate(now, &ended);
+            self.adapt(now, &ended);
+        }
+    }
+
+    fn target_us(&self) -> u64 {
+        2 * self.base_us.unwrap_or(0) + SLACK_US
+    }
+
+    fn measure_rate(&mut self, now: MonoUs, ended: &Interval) {
+        if !ended.was_full {
+            self.rate = None;
+            return;
+        }
+        let rate = self.rate.get_or_insert(Rate { since: now, cost: 0, us: 0 });
+        if rate.us > RATE_US && rate.cost > 1 {
+            (rate.cost, rate.us) = (rate.cost / 2, rate.us / 2);
+        }
+        rate.cost += ended.cost;
+        rate.us += now - ended.began;
+    }
+
+    fn adapt(&mut self, now: MonoUs, ended: &Interval) {
+        let is_slow = ended.slow * 2 > ended.cost;
+        let is_unloaded = ended.unloaded * 2 > ended.cost;
+        if let Some(mean_us) = ended.latency_us.checked_div(ended.cost) {
+            // A flow that is slow without a load of its own has a longer path now, such as a slower disk.
+            let most_us = if is_slow && is_unloaded { self.target_us() } else { self.base_us.unwrap_or(mean_us) };
+            self.base_us = Some(mean_us.min(most_us));
+        }
+        let needed = (ended.target_us / (now - ended.began) + self.min / GROWTH_DIVISOR).max(self.min);
+        self.limit = if is_slow && !is_unloaded {
+            Some(needed)
+        } else if ended.was_full {
+            self.limit.map(|limit| needed.max(limit + self.min / GROWTH_DIVISOR))
+        } else {
+            None
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::collections::VecDeque;
+
+    const MIN: u64 = 32;
+    const MS: u64 = 1_000;
+
+    /// A cluster that serves one request after the other, behind a link, and a window in front of it.
+    struct Path {
+        window: Window,
+        now: MonoUs,
+        service_us: u64,
+        link_us: u64,
+        free_at: MonoUs,
+        running: VecDeque<(MonoUs, Started)>,
+    }
+
+    impl Path {
+        /// A path that has served one request without load.
+        fn new(service_us: u64, link_us: u64) -> Self {
+            let mut window = Window::new(MIN);
+            let first = window.start(0, 1, 5_000 * MS);
+            window.end(service_us + link_us, first, true);
+            Self { window, now: service_us + link_us, service_us, link_us, free_at: 0, running: VecDeque::new() }
+        }
+
+        /// Offers requests at a constant rate. Returns the number that were served, and the latency of the last one.
+        fn offer(&mut self, per_ms: u64, for_ms: u64) -> (u64, u64) {
+            let (mut served, mut latency_us) = (0, 0);
+            for _ in 0..for_ms {
+                self.now += MS;
+                while let Some((_, started)) = self.running.pop_front_if(|(ends, _)| *ends <= self.now) {
+                    self.window.end(self.now, started, true);
+                    (served, latency_us) = (served + 1, self.now - started.at);
+                }
+                self.window.advance(self.now);
+                for _ in 0..per_ms {
+                    if !self.window.is_open(0) {
+                        self.window.note_waiting();
+                        break;
+                    }
+                    self.free_at = self.free_at.max(self.now) + self.service_us;
+                    let started = self.window.start(self.now, 1, self.now + 5_000 * MS);
+                    self.running.push_back((self.free_at + self.link_us, started));
+                }
+            }
+            (served, latency_us)
+        }
+    }
+
+    #[test]
+    fn a_flow_below_the_capacity_has_no_limit_however_long_its_link_is() {
+        for link_us in [0, 150 * MS] {
+            let mut path = Path::new(100, link_us);
+            path.offer(8, 3_000);
+            assert_eq!(path.window.limit(), None);
+        }
+    }
+
+    #[test]
+    fn an_overload_is_served_at_the_full_rate_with_a_short_queue() {
+        for (per_ms, link_us) in [(20, 0), (100, 0), (20, 150 * MS), (100, 150 * MS)] {
+            let mut path = Path::new(100, link_us);
+            path.offer(per_ms, 20_000);
+            let (served, latency_us) = path.offer(per_ms, 2_000);
+            assert!(served >= 19_000, "{served} of 20,000 at {per_ms} a millisecond behind {link_us} us");
+            assert!(latency_us < 3 * link_us + 2 * SLACK_US, "{latency_us} us behind {link_us} us");
+            let time_us = path.window.time_for(path.now, 1_000, 100 * MS).unwrap();
+            assert!(time_us.abs_diff(100 * MS) < 10 * MS, "{time_us} us for 1,000 requests");
+        }
+    }
+
+    #[test]
+    fn a_path_that_has_become_longer_gets_its_rate_back() {
+        let mut path = Path::new(100, MS);
+        path.offer(8, 1_000);
+        path.link_us = 100 * MS;
+        path.offer(8, 10_000);
+        assert!(path.offer(8, 1_000).0 >= 7_900);
+    }
+
+    #[test]
+    fn the_limit_ends_with_the_overload() {
+        let mut path = Path::new(100, 0);
+        path.offer(20, 1_000);
+        assert!(path.window.limit().is_some());
+        path.offer(1, 200);
+        assert_eq!((path.window.limit(), path.window.time_for(path.now, 1, 0)), (None, None));
+    }
+
+    #[test]
+    fn requests_that_hang_stop_counting() {
+        let mut path = Path::new(100, 0);
+        path.offer(20, 1_000);
+        let Path { mut window, now, .. } = path;
+        while window.is_open(0) {
+            window.start(now, 1, now);
+        }
+        for _ in 0..2 {
+            window.note_waiting();
+            window.advance(window.next_wake());
+        }
+        assert!(window.is_open(0));
+    }
+}

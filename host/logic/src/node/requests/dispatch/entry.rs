@@ -1,0 +1,84 @@
+//! The entry point of every request: checks it, and starts it once it has a grant from [`crate::admission`].
+
+use crate::admission::{Demand, Pending, Usage, Verdict};
+use crate::node::{Client, Node, Step, Waiter};
+use crate::protocol::error::OpError;
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+
+/// Borrows what the operations of a node use. A method would borrow the whole node, including its admission.
+macro_rules! usage {
+    ($node:ident) => {
+        Usage { limits: &$node.view.limits, operations: $node.ops.unreplied(), bytes: $node.ops.unreplied_bytes() }
+    };
+}
+
+impl Node {
+    /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
+    pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) {
+        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
+        let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
+        let checked = self.check_now(waiter, &mut request);
+        if let Err(error) = checked.and_then(|()| self.admit_request(step, client, request)) {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// Starts the waiting requests whose turn has come, and refuses those that can wait no longer.
+    pub(crate) fn serve_waiting(&mut self, step: &mut Step<'_>) {
+        while let Some(verdict) = self.admission.next(step.now.mono_us, usage!(self)) {
+            let starts = matches!(verdict, Verdict::Start(_));
+            let (Verdict::Start(pending) | Verdict::Refuse(pending)) = verdict;
+            let Pending { waiter, deadline, mut request } = pending;
+            // While the request waited, its keyspace may have changed, and another attempt may have written.
+            let started = match self.check_now(waiter, &mut request) {
+                Ok(()) if starts => self.start_request(step, (waiter, deadline), request),
+                Ok(()) => Err(self.overloaded()),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = started {
+                self.reply(step, waiter, Err(error));
+            }
+        }
+    }
+
+    fn check_now(&mut self, waiter: Waiter, request: &mut Request) -> Result<(), OpError> {
+        self.relate_to_attempts(waiter, request);
+        self.check_request(request)?;
+        self.check_loss(request)
+    }
+
+    fn admit_request(&mut self, step: &mut Step<'_>, client: Client, request: Request) -> Result<(), OpError> {
+        let ((waiter, deadline), now) = (client, step.now.mono_us);
+        // A long poll is no work, and brings no data.
+        if matches!(&request.operation, Operation::Watch(poll) if poll.waits) {
+            return self.check_capacity(1).and_then(|()| self.start_request(step, client, request));
+        }
+        let demand = Demand::of(&request, self.operations_of(&request), &self.view.limits);
+        let is_forwarded = matches!(waiter, Waiter::Peer { .. });
+        let is_admitted = is_forwarded || request.continues_call;
+        let has_grant = if is_admitted {
+            self.admission.try_continue(waiter, &demand, usage!(self), (!is_forwarded).then_some((now, deadline)))
+        } else {
+            self.admission.try_start(now, client, &demand, usage!(self))
+        };
+        if has_grant {
+            self.start_request(step, client, request)
+        } else if is_admitted || self.admission.enqueue(now, Pending { waiter, deadline, request }, demand).is_some() {
+            Err(self.overloaded())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// How many operations a request runs at once. An item of a batch takes two if it reads its key before it writes.
+    fn operations_of(&self, request: &Request) -> usize {
+        let Operation::Batch { items } = &request.operation else { return 1 };
+        items.len() + items.iter().filter(|item| request.retried || self.is_crdt(&item.key)).count()
+    }
+
+    fn overloaded(&mut self) -> OpError {
+        self.stats.shed += 1;
+        OpError::Busy { operations: (self.operations() + self.admission.waiting()) as u64 }
+    }
+}

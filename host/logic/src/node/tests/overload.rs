@@ -1,0 +1,163 @@
+//! Tests of a node that gets more than it can serve: which requests wait, which are refused, and what is cancelled.
+
+use super::coordinator::{N2, get, put};
+use super::solo::{Solo, own_read, reply, sends, tag};
+use crate::admission::Overload;
+use crate::cluster::LEVEL;
+use crate::model::id::{Key, KeyspaceId};
+use crate::model::limits::Limits;
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Effect, Input, Ticket};
+use crate::protocol::job::{Job, Outcome};
+use crate::protocol::message::{Message, Tag, Want, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::page::{Listing, Show, Span};
+use crate::protocol::request::Request;
+use crate::testing::{FIRST, done, formed, key};
+use alloc::vec::Vec;
+
+const MIB: usize = 1 << 20;
+
+fn node(limits: Limits) -> Solo {
+    let mut state = formed(3, (3, 2, 2));
+    state.level = LEVEL;
+    Solo::bounded(1, &state, limits)
+}
+
+fn submit(solo: &mut Solo, ticket: u64, request: Request) -> Vec<Effect> {
+    solo.feed(Input::Client { ticket: Ticket(ticket), request })
+}
+
+fn put_of(key: Key, bytes: usize) -> Request {
+    Request::new(Operation::Put { key, value: vec![0; bytes].into() })
+}
+
+fn range(solo: &Solo) -> Request {
+    let span = Span::of_sort_keys(&key("timeline"), solo.node.view.state.partition_bits, b"", None);
+    Request::new(Operation::List(Listing { span, show: Show::Values, limit: 1_000, scans: false }))
+}
+
+/// Lets the put that has begun with `begun` succeed.
+fn acknowledge(solo: &mut Solo, begun: &[Effect]) -> Vec<Effect> {
+    solo.store_local(begun);
+    solo.written(N2, tag(begun), WriteOutcome::Stored)
+}
+
+fn written_keys(effects: &[Effect]) -> Vec<Key> {
+    let key =
+        |effect: &Effect| if let Effect::Disk(Job::Write(job)) = effect { Some(job.write.key.clone()) } else { None };
+    effects.iter().filter_map(key).collect()
+}
+
+fn refused(effects: &[Effect]) -> Vec<u64> {
+    let ticket = |effect: &Effect| match effect {
+        Effect::Reply { ticket, reply: Err(OpError::Busy { .. }) } => Some(ticket.0),
+        _ => None,
+    };
+    effects.iter().filter_map(ticket).collect()
+}
+
+fn jobs(effects: &[Effect]) -> usize {
+    effects.iter().filter(|effect| matches!(effect, Effect::Disk(Job::Read(_) | Job::List(_) | Job::Write(_)))).count()
+}
+
+#[test]
+fn a_request_waits_for_a_free_operation_and_is_refused_after_half_its_time() {
+    let mut solo = node(Limits { operations_max: 2, ..Limits::default() });
+    let first = submit(&mut solo, 1, put("v"));
+    submit(&mut solo, 2, get());
+    for ticket in [3, 4] {
+        assert_eq!(submit(&mut solo, ticket, Request { deadline_ms: Some(100), ..put("w") }), []);
+    }
+    assert_eq!(written_keys(&acknowledge(&mut solo, &first)).len(), 1);
+    assert_eq!(refused(&solo.after(49)), []);
+    let out = solo.after(1);
+    assert_eq!((refused(&out), written_keys(&out)), (vec![4], vec![]));
+    assert_eq!(solo.node.stats().shed, 1);
+}
+
+#[test]
+fn a_thousand_ranges_read_only_as_many_pages_as_the_budget_holds() {
+    let mut solo = node(Limits { operations_bytes_max: 20 * MIB, ..Limits::default() });
+    let request = range(&solo);
+    let begun: usize = (0..1_000).map(|ticket| jobs(&submit(&mut solo, ticket, request.clone()))).sum();
+    assert_eq!((begun, solo.node.waiting()), (19, 981));
+    assert_eq!(jobs(&submit(&mut solo, 1_000, get())), 1, "a small request passes them");
+    let out = solo.after(2_500);
+    assert_eq!((refused(&out).len(), jobs(&out)), (981, 0));
+    let out = solo.after(2_500);
+    assert_eq!(out.iter().filter(|effect| matches!(effect, Effect::Cancel(_))).count(), 20);
+    assert_eq!((solo.node.load().reserved_bytes, solo.node.load().waiting), (0, 0));
+}
+
+#[test]
+fn a_call_that_has_begun_goes_on_while_others_wait() {
+    let mut solo = node(Limits { operations_bytes_max: 10_000, ..Limits::default() });
+    let begun: Vec<_> = (0..3).map(|ticket| jobs(&submit(&mut solo, ticket, get()))).collect();
+    assert_eq!(begun, [1, 1, 0]);
+    assert_eq!(jobs(&submit(&mut solo, 3, Request { continues_call: true, ..get() })), 1);
+}
+
+#[test]
+fn unwritten_answers_hold_back_large_reads_but_no_writes() {
+    let mut solo = node(Limits { operations_bytes_max: 4 * MIB, ..Limits::default() });
+    solo.feed(Input::Unwritten(4 * MIB));
+    assert_eq!(jobs(&submit(&mut solo, 1, put_of(key("k"), MIB))), 1);
+    let request = range(&solo);
+    assert_eq!(submit(&mut solo, 2, request), []);
+    assert_eq!(jobs(&solo.feed(Input::Unwritten(MIB))), 1);
+}
+
+#[test]
+fn keyspaces_take_turns_and_then_keys() {
+    let mut solo = node(Limits { operations_bytes_max: MIB + MIB / 2, ..Limits::default() });
+    let mut begun = submit(&mut solo, 0, put_of(key("first"), MIB + MIB / 2 - 100));
+    let quiet = Key { keyspace: FIRST, ..key("quiet") };
+    for (key, ticket) in [key("hot"), key("hot"), key("hot"), key("cold"), quiet.clone()].into_iter().zip(1..) {
+        assert_eq!(submit(&mut solo, ticket, put_of(key, 100_000)), []);
+    }
+    begun = acknowledge(&mut solo, &begun);
+    assert_eq!(written_keys(&begun), [key("hot"), quiet, key("cold"), key("hot"), key("hot")]);
+}
+
+#[test]
+fn a_full_queue_refuses_the_requests_of_the_keyspace_that_fills_it() {
+    let mut solo = node(Limits { operations_max: 4, ..Limits::default() });
+    let flood: Vec<_> = (0..9).flat_map(|ticket| submit(&mut solo, ticket, put("v"))).collect();
+    assert_eq!((written_keys(&flood).len(), refused(&flood)), (4, vec![8]));
+    assert_eq!(refused(&submit(&mut solo, 9, put_of(Key { keyspace: FIRST, ..key("quiet") }, 1))), [7]);
+    let keyspace: KeyspaceId = key("k").keyspace;
+    assert_eq!(solo.node.take_overload(), Some(Overload { keyspace, busiest: Some(key("k")) }));
+    assert_eq!(solo.node.take_overload(), None);
+}
+
+#[test]
+fn a_caller_that_leaves_ends_its_read_everywhere_but_not_a_write_that_has_begun() {
+    let mut solo = node(Limits { operations_max: 2, ..Limits::default() });
+    let (read, write) = (submit(&mut solo, 1, get()), submit(&mut solo, 2, put("v")));
+    submit(&mut solo, 3, put("never"));
+    let out = solo.feed(Input::Abandoned([1, 2, 3].map(Ticket).into()));
+    assert!(out.contains(&Effect::Cancel(own_read(&read))), "{out:?}");
+    assert_eq!(sends(&out), [(sends(&read)[0].0, Message::Cancel { tag: tag(&read) })]);
+    assert_eq!((refused(&out), written_keys(&out)), (vec![3], vec![]));
+    assert!(matches!(reply(&acknowledge(&mut solo, &write)), Some(Ok(_))));
+}
+
+#[test]
+fn an_owner_cancels_the_job_of_a_cancelled_read_and_does_not_answer() {
+    let mut solo = node(Limits::default());
+    let (tag, epoch, ring_digest) = (Tag(7), solo.node.view.state.epoch, Default::default());
+    let job = own_read(&solo.receive(N2, Message::Read { tag, key: key("k"), epoch, ring_digest, want: Want::Record }));
+    assert_eq!(solo.receive(N2, Message::Cancel { tag: Tag(8) }), []);
+    assert_eq!(solo.receive(N2, Message::Cancel { tag }), [Effect::Cancel(job)]);
+    assert_eq!((solo.feed(done(job, Outcome::Cancelled)), solo.node.load().jobs), (vec![], 0));
+}
+
+#[test]
+fn a_node_of_the_last_release_gets_no_cancellation() {
+    let mut state = formed(3, (3, 2, 2));
+    state.level = LEVEL - 1;
+    let mut solo = Solo::member(1, &state);
+    submit(&mut solo, 1, get());
+    assert_eq!(sends(&solo.feed(Input::Abandoned(vec![Ticket(1)]))), []);
+}
