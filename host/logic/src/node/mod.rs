@@ -303,6 +303,7 @@ impl Node {
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
         let step = &mut Step { now: ClockReading::of(now), resolve, out };
         self.view.step_us = now.mono_us;
+        let is_measurement = matches!(input, Input::Timing { .. } | Input::DiskDelay(_));
         match input {
             Input::Client { ticket, request } => self.handle_request(step, Waiter::Client(ticket), request),
             Input::Abandoned(tickets) => self.on_abandoned(step, tickets),
@@ -336,7 +337,10 @@ impl Node {
                 self.with_scrub(step, |scrub, cx, neighbors| scrub.start_requested(cx, neighbors, partition))
             }
         }
-        self.serve_waiting(step);
+        // A measurement frees no room, and has no effects.
+        if !is_measurement {
+            self.serve_waiting(step);
+        }
         self.view.pace.observe(now.mono_us, self.ops.awaited() + self.jobs.for_peers() > 0);
     }
 
