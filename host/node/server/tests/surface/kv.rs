@@ -110,8 +110,13 @@ async fn the_earlier_of_two_deadlines_counts() {
     {
         let mut request = Request::new(get_with(ReadOptions { deadline_ms: own_ms, ..ReadOptions::default() }));
         request.set_timeout(Duration::from_millis(header_ms));
+        let sent = std::time::Instant::now();
         assert_eq!(kv.get(request).await.unwrap_err().code(), Code::NotFound);
-        assert_eq!(node.seen().last().unwrap().deadline_ms, Some(expected_ms));
+        // The header's time runs while the node reads the message.
+        let least_ms =
+            if header_ms == 20_000 { expected_ms - sent.elapsed().as_millis() as u64 - 1 } else { expected_ms };
+        let deadline_ms = node.seen().last().unwrap().deadline_ms.unwrap();
+        assert!((least_ms..=expected_ms).contains(&deadline_ms), "{deadline_ms} ms instead of {expected_ms}");
     }
 }
 
