@@ -237,6 +237,12 @@ impl Operation {
         }
     }
 
+    /// Whether the operation only waits for a change of watched keys.
+    #[must_use]
+    pub fn is_long_poll(&self) -> bool {
+        matches!(self, Self::Watch(poll) if poll.waits)
+    }
+
     /// Whether the operation changes nothing, so that a node may safely run it twice.
     #[must_use]
     pub const fn reads(&self) -> bool {

@@ -85,7 +85,9 @@ impl Node {
         self.stats.forwards += 1;
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms });
-        self.ops.insert(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
+        // Long polls never end for good. If they held memory, work that must run alone would never start.
+        let bytes = if request.operation.is_long_poll() { 0 } else { request.bytes() };
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
         tag
     }
 

@@ -51,7 +51,7 @@ impl Node {
     fn admit_request(&mut self, step: &mut Step<'_>, client: Client, request: Request) -> Result<(), OpError> {
         let ((waiter, deadline), now) = (client, step.now.mono_us);
         // A long poll is no work, and brings no data.
-        if matches!(&request.operation, Operation::Watch(poll) if poll.waits) {
+        if request.operation.is_long_poll() {
             return self.check_capacity(1).and_then(|()| self.start_request(step, client, request));
         }
         let demand = Demand::of(&request, self.operations_of(&request), &self.view.limits);
