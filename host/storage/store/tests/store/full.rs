@@ -14,6 +14,8 @@ const DISK_BYTES: u64 = 96 << 20;
 const RESERVE_BYTES: u64 = 32 << 20;
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(10);
+/// A store reuses a measurement of the free space for this long.
+const MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(250);
 
 /// A small tmpfs that is unmounted on drop.
 pub(crate) struct SmallDisk {
@@ -38,10 +40,11 @@ impl SmallDisk {
         None
     }
 
-    /// Grows the file `ballast` until at most `bytes` are free.
+    /// Grows the file `ballast` until at most `bytes` are free. A store sees that at its next write.
     pub(crate) fn leave_free(&self, bytes: u64) {
         let mut file = fs::File::options().create(true).append(true).open(self.path.join("ballast")).unwrap();
         file.write_all(&vec![1; free(&self.path).saturating_sub(bytes) as usize]).unwrap();
+        std::thread::sleep(MEASUREMENT_AGE_MAX);
     }
 }
 

@@ -341,7 +341,6 @@ fn removals_stop_while_a_compaction_can_still_run() {
         let store = open(&Options { reserve_bytes: RESERVE_BYTES, ..small(engine, &disk.path.join("store")) }).unwrap();
         fill(&*store, 0..4);
         disk.leave_free(RESERVE_BYTES * 5 / 32);
-        // The store reuses a measurement of the free space for a while.
         let remove = || store.apply(vec![Change::Delete { table: Table::Records, key: key(4) }], Durability::Os);
         wait_until(&*store, || matches!(remove(), Err(StoreError::Full(_))));
         compact(&*store);
