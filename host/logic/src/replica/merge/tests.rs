@@ -104,13 +104,23 @@ fn an_outdated_repair_is_acknowledged_without_a_write() {
 }
 
 #[test]
-fn a_duplicate_write_is_acknowledged_and_changes_nothing() {
+fn a_duplicate_repair_is_acknowledged_and_changes_nothing() {
     let disk = Disk::default();
-    let once = put("k", 1, 10);
+    let once = as_repair(put("k", 1, 10));
     let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &[once.clone(), once.clone()]);
     assert_eq!((outcomes, stats.written), (vec![WriteOutcome::Stored; 2], 1));
     let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &[once]);
     assert_eq!((outcomes, stats), (vec![WriteOutcome::Stored], MergeStats::default()));
+}
+
+#[test]
+fn a_client_write_that_has_won_a_tie_as_a_repair_needs_a_new_timestamp() {
+    let disk = Disk::default();
+    let (earlier, later) = (put("k", 1, 10), put("k", 2, 10));
+    commit_group(&disk, FakeResolver::Work, &[earlier, as_repair(later.clone())]);
+    assert_eq!(versions_of(&disk, "k"), std::slice::from_ref(&later.write.version));
+    let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[later]);
+    assert_eq!(outcomes, [WriteOutcome::StaleTimestamp { latest: Hlc(10) }]);
 }
 
 #[test]
@@ -120,7 +130,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
     commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
     assert_eq!(disk.synced_record(&key("k")), Record::default());
     // Duplicate and outdated writes change nothing. With the durability level `sync`, they must still trigger an fsync.
-    for job in [put("k", 1, 10), as_repair(put("k", 2, 5))] {
+    for job in [put("k", 1, 10), put("k", 2, 5)].map(as_repair) {
         let disk = Disk::default();
         commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
         let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[job]);
@@ -129,7 +139,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
         assert_eq!(versions_of(&disk, "k")[0].written, Hlc(10));
     }
     // Write an already stored version again, without asking for an fsync. The store must neither write nor fsync.
-    commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
+    commit_group(&disk, FakeResolver::Work, &[weak(as_repair(put("k", 1, 10)))]);
     assert_eq!((disk.stats().batches, disk.stats().fsyncs), (1, 0));
 }
 

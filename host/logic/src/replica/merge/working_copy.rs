@@ -17,7 +17,7 @@ use crate::model::version::{Lineage, Version};
 use crate::port::{Batch, Policy};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::protocol::write::WriteOrigin;
+use crate::protocol::write::{Write, WriteOrigin};
 use crate::replica::ports::Ports;
 use crate::replica::read::read;
 use alloc::boxed::Box;
@@ -132,15 +132,22 @@ impl WorkingCopy {
         self.live.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
-    /// The latest timestamp of another version, if it is not below that of `version`.
+    /// The latest timestamp of the record, if it is not below that of a client's write.
     ///
-    /// Under erasing deletes, an earlier copy of the write may have left a marker or a merged value with its timestamp.
+    /// A copy of the write itself counts too. A repair may have brought it here first, and replaced an acknowledged
+    /// write with the same timestamp. Only writes that can't tie like this, or must keep their timestamp, pass it.
+    ///
+    /// Under erasing deletes, an earlier copy of such a write may have left a marker or a merged value with its timestamp.
     /// But another write can have that timestamp too. So only a write that is certainly repeated may equal it.
-    fn later_than(&self, version: &Version, erases: bool) -> Option<Hlc> {
-        let is_repeated =
-            erases && (version.lineage.cutoff > Hlc::ZERO || self.live.iter().any(|held| held.row.dot == version.dot));
+    fn later_than(&self, write: &Write, erases: bool) -> Option<Hlc> {
+        let version = &write.version;
+        let carries_cutoff = version.lineage.cutoff > Hlc::ZERO;
+        let keeps_timestamp = version.is_touched() || version.is_backdated() || write.restores;
+        let may_repeat = self.policy.kind.is_causal() || version.trail.is_some() || keeps_timestamp || carries_cutoff;
+        let is_repeated = erases && (carries_cutoff || self.live.iter().any(|held| held.row.dot == version.dot));
         let is_own = |row: &Row| {
-            row.dot == version.dot || is_repeated && row.dot.node == NodeId(0) && row.written == version.written
+            let is_trace = is_repeated && row.dot.node == NodeId(0) && row.written == version.written;
+            may_repeat && (row.dot == version.dot || is_trace)
         };
         let others = self.live.iter().filter(|sibling| !is_own(&sibling.row));
         others.map(|sibling| sibling.row.written).max().filter(|latest| *latest >= version.written)
@@ -193,14 +200,13 @@ impl WorkingCopy {
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
-        // Reject a client's write unless it is newer than all other versions. Check even if the write is already
-        // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
-        // states.
+        // Reject a client's write unless it is newer than all other versions. CRDTs are exempt: timestamps don't order
+        // their states.
         let erases = !self.policy.kind.is_causal()
             && (self.policy.kind == KeyspaceKind::ErasingResolver || job.write.version.lineage != Lineage::NONE);
         if job.write.origin.is_tentative()
             && !self.policy.kind.has_data_type()
-            && let Some(latest) = self.later_than(&job.write.version, erases)
+            && let Some(latest) = self.later_than(&job.write, erases)
         {
             return WriteOutcome::StaleTimestamp { latest };
         }
