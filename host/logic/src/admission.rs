@@ -7,8 +7,8 @@ mod turns;
 mod demand;
 mod window;
 
-pub use demand::BYTES_PER_COST;
 pub(crate) use demand::Demand;
+pub use demand::{BYTES_PER_COST, FIRST_GETS_MAX};
 pub use turns::{Turn, Turns};
 pub use window::{Started, Window};
 
@@ -37,9 +37,11 @@ pub(crate) const fn bytes_max(limits: &Limits, bytes: usize, is_admitted: bool) 
     limits.operations_bytes_max.saturating_mul(1 + (bytes <= SMALL_BYTES) as usize + is_admitted as usize)
 }
 
-/// Whether `bytes` more fit beside the memory that is `held`. Work that runs alone always fits, or it could never run.
-pub(crate) const fn fits(limits: &Limits, held: usize, bytes: usize, is_admitted: bool) -> bool {
-    held == 0 || held + bytes <= bytes_max(limits, bytes, is_admitted)
+/// Whether `bytes` more fit beside the memory that is `held`.
+///
+/// No work needs more than half of the budget to be free. Small work may pass it, so a node is never certain to hold nothing.
+pub(crate) fn fits(limits: &Limits, held: usize, bytes: usize, is_admitted: bool) -> bool {
+    held + bytes.min(limits.operations_bytes_max / 2) <= bytes_max(limits, bytes, is_admitted)
 }
 
 /// What the running operations of a node have in fact. It can be more than their requests have reserved.
@@ -80,7 +82,7 @@ type RequestKey<W> = (W, u64);
 struct Grant {
     flow: FlowId,
     bytes: usize,
-    /// `None` for a forwarded request, which counts in the window of the node that has forwarded it.
+    /// `None` for a request that counts in a window through its call, or on the node that has forwarded it.
     started: Option<Started>,
 }
 
@@ -170,21 +172,13 @@ impl<W: Copy + Ord> Admission<W> {
         starts
     }
 
-    /// Gives a grant, if there is room, to a request that was forwarded, or continues a call that has begun. It never
-    /// waits: it has waited before, and two nodes could each hold the memory that the other's requests wait for.
-    ///
-    /// `timing` is the current time and the deadline, if the request counts in this node's window.
-    pub(crate) fn try_continue(
-        &mut self,
-        waiter: W,
-        demand: &Demand,
-        usage: Usage<'_>,
-        timing: Option<(MonoUs, MonoUs)>,
-    ) -> bool {
+    /// Gives a grant, if there is room, to a request that was forwarded, or belongs to an open call. It never waits: it
+    /// has waited before, and two nodes could each hold the memory that the other's requests wait for.
+    pub(crate) fn try_continue(&mut self, waiter: W, demand: &Demand, usage: Usage<'_>) -> bool {
         let value_bytes = self.flow(demand.flow, usage.limits).value_bytes;
         let starts = self.has_room(demand, value_bytes, usage, true);
         if starts {
-            self.grant(waiter, demand, timing);
+            self.grant(waiter, demand, None);
         }
         starts
     }
@@ -259,18 +253,25 @@ impl<W: Copy + Ord> Admission<W> {
 
     /// Ends the grant of the request that gets `reply`, if it has one.
     pub(crate) fn release(&mut self, now: MonoUs, waiter: W, reply: &Reply) {
-        let Some((_, grant)) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next() else {
-            return;
-        };
-        self.reserved_bytes -= grant.bytes;
-        let Some(flow) = self.flows.get_mut(&grant.flow) else { return };
-        if let (Class::Read, Ok(answer)) = (grant.flow.class, reply) {
+        let was_served = reply.as_ref().err().is_none_or(|error| error.effect() == WriteEffect::Rejected);
+        if let (Some((Class::Read, flow)), Ok(answer)) = (self.end_grant(now, waiter, was_served), reply) {
             flow.value_bytes = answer.read_bytes().max(flow.value_bytes - flow.value_bytes / VALUE_DECAY_DIVISOR);
         }
+    }
+
+    /// Ends the grant of an open call.
+    pub(crate) fn close(&mut self, now: MonoUs, waiter: W) {
+        self.end_grant(now, waiter, true);
+    }
+
+    fn end_grant(&mut self, now: MonoUs, waiter: W, was_served: bool) -> Option<(Class, &mut Flow<W>)> {
+        let (_, grant) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next()?;
+        self.reserved_bytes -= grant.bytes;
+        let flow = self.flows.get_mut(&grant.flow)?;
         if let Some(started) = grant.started {
-            let was_served = reply.as_ref().err().is_none_or(|error| error.effect() == WriteEffect::Rejected);
             flow.window.end(now, started, was_served);
         }
+        Some((grant.flow.class, flow))
     }
 
     /// Forgets the flows of keyspaces that no longer exist, unless requests are running or waiting.

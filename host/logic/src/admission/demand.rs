@@ -5,7 +5,7 @@ use crate::model::limits::Limits;
 use crate::protocol::operation::{Operation, OperationKind, Target};
 use crate::protocol::page::partition_key_end;
 use crate::protocol::reach::Reach;
-use crate::protocol::request::Request;
+use crate::protocol::request::{CallPart, Request};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// One unit of cost is a get or a put of a small value. So are this many bytes of values, and this many rows of a page.
@@ -13,6 +13,8 @@ pub const BYTES_PER_COST: usize = 16 << 10;
 const ROWS_PER_COST: u32 = 16;
 /// The cost of reading a watcher's changes, whose number is not known in advance.
 const CHANGES_COST: u64 = 4;
+/// A call begins with at most this many of its gets, because the size of their values is not known yet.
+pub const FIRST_GETS_MAX: usize = 16;
 
 /// Requests that take similar paths through a node, and so have similar latencies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,6 +33,8 @@ pub(super) struct FlowId {
     pub(super) class: Class,
     /// Whether the requests may wait for another region.
     may_be_far: bool,
+    /// Whether the flow has calls of several requests, which take longer than one.
+    has_calls: bool,
 }
 
 /// What one request needs.
@@ -45,6 +49,8 @@ pub(crate) struct Demand {
     pub(super) own_bytes: usize,
     /// The size limit of its page, if it reads one.
     page_bytes: usize,
+    /// How many values it may find at once, if it reads keys.
+    values: usize,
 }
 
 impl Demand {
@@ -68,17 +74,20 @@ impl Demand {
             Target::Items(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
         };
         let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
-        Self { flow: FlowId { keyspace, class, may_be_far }, cost, operations, own_bytes, page_bytes }
+        let flow = FlowId { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole };
+        let requests = if let CallPart::Opens { requests } = request.part { requests } else { 1 };
+        let values = FIRST_GETS_MAX.min(requests as usize);
+        Self { flow, cost: cost * u64::from(requests), operations, own_bytes, page_bytes, values }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.
     pub(super) const fn cost(&self, value_bytes: usize) -> u64 {
-        self.cost + (value_bytes / BYTES_PER_COST) as u64
+        self.cost + (self.values * value_bytes / BYTES_PER_COST) as u64
     }
 
     /// The memory to reserve, if a read of one key is expected to find `value_bytes`.
     pub(super) const fn bytes(&self, value_bytes: usize) -> usize {
-        self.own_bytes + self.page_bytes + value_bytes
+        self.own_bytes + self.page_bytes + self.values * value_bytes
     }
 }
 

@@ -307,6 +307,7 @@ impl Node {
         match input {
             Input::Client { ticket, request } => self.handle_request(step, Waiter::Client(ticket), request),
             Input::Abandoned(tickets) => self.on_abandoned(step, tickets),
+            Input::Closed(ticket) => self.admission.close(step.now.mono_us, Waiter::Client(ticket)),
             Input::Unwritten(bytes) => self.admission.unwritten_bytes = bytes,
             Input::Peer { from, clock, message } => self.on_peer_message(step, from, clock, message),
             Input::Clock { from, clock } if self.view.state.has_living(from) => {

@@ -169,7 +169,7 @@ impl TestCluster {
                     }
                     Effect::Reply { ticket, reply } => self.replies.push((ticket, reply)),
                     Effect::Propose { entry } => self.log.push_back(entry),
-                    Effect::Datagram { .. } | Effect::Cancel(_) => {}
+                    Effect::Datagram { .. } | Effect::Cancel(_) | Effect::Opened(_) => {}
                 }
             }
         }

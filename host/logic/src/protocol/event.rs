@@ -25,6 +25,8 @@ pub enum Input {
     /// The callers of these requests have gone. Each request still gets its reply: at once, unless it is a write that
     /// has begun.
     Abandoned(Vec<Ticket>),
+    /// The call for which [`Effect::Opened`] had this ticket has ended.
+    Closed(Ticket),
     /// The size of all answers that the server has not written to its clients yet has changed to this many bytes.
     Unwritten(usize),
     /// A message from a peer, with the readings of the peer's wall clock and hybrid logical clock.
@@ -74,6 +76,8 @@ pub enum Effect {
     Cancel(JobId),
     /// Reply to a client request.
     Reply { ticket: Ticket, reply: Reply },
+    /// A call has its turn. It keeps its grant until [`Input::Closed`].
+    Opened(Ticket),
     /// Propose a change to the cluster state through Raft. A proposal may be lost, so the node repeats it until the
     /// change is applied.
     Propose { entry: Entry },

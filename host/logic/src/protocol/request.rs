@@ -15,6 +15,20 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use bytes::Bytes;
 
+/// What a request is of its client's call. A call of several requests waits for its turn as a whole, because a part of
+/// its answer is of little use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CallPart {
+    Whole,
+    /// Only waits for the turn of a call of this many such requests, and does nothing itself. It ends with
+    /// [`Effect::Opened`](super::event::Effect::Opened), or with an error as its reply.
+    Opens {
+        requests: u32,
+    },
+    /// Belongs to a call that is open, and so does not wait.
+    Continues,
+}
+
 /// What has sent a request. The limits on sizes and siblings apply only to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
@@ -72,9 +86,8 @@ pub struct Request {
     pub last_seen: Option<Hlc>,
     /// The client may not read the keys that it writes, so no reply may depend on whether it has guessed a value.
     pub is_write_only: bool,
-    /// The node has served the first part of the client's call, so this request does not wait for its turn again. It is
-    /// not forwarded.
-    pub continues_call: bool,
+    /// It is not forwarded.
+    pub part: CallPart,
     /// The coordinator sets this. It is not forwarded.
     pub turn: Turn,
     /// For a client's first attempt of a linearizable write: when the first node received it, in Unix milliseconds.
@@ -125,7 +138,7 @@ impl Request {
             may_be_first: false,
             last_seen: None,
             is_write_only: false,
-            continues_call: false,
+            part: CallPart::Whole,
             turn: Turn::Free,
             first_arrived_ms: None,
             context: None,

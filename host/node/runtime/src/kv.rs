@@ -58,7 +58,8 @@ impl KvService {
     }
 
     fn reader<M>(&self, request: &Request<M>) -> Result<StreamClient, Fault> {
-        Ok(StreamClient { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
+        let (caller, timeout) = (Caller::of(request)?, time_left(request)?);
+        Ok(StreamClient { caller, unread: self.unread(request), stopping: self.stopping.clone(), timeout })
     }
 
     /// Validates a client's request, sends the request to the event loop, and waits for the reply.
@@ -236,7 +237,7 @@ impl Kv for KvService {
         let partitions = plan.partitions.len() as u32;
         let filtered = plan.prefix.is_some();
         let filter_applied = plan.request.filter.is_some();
-        let chunks = scan::start(&self.handle, reader, plan)?;
+        let chunks = scan::start(&self.handle, reader, plan).await?;
         let response = move |(ScanChunk { found, count, next, partitions_left, .. }, signer)| {
             let items = convert::items(found, &signer);
             ScanResponse { items, count, next, partitions, partitions_left, filtered, filter_applied }

@@ -150,6 +150,7 @@ impl World {
                 }
                 self.submit_job(id, job);
             }
+            Effect::Opened(_) => unreachable!("simulated calls have one request"),
             Effect::Cancel(_) if mutation == Some(Mutation::CancelIgnored) => {}
             Effect::Cancel(job) => drop(self.machine(id).cancelled.insert(job)),
             Effect::Propose { .. } if self.sim.log.is_of_old_log(self.sim.machine(id).applied) => {}

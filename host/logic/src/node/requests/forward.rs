@@ -85,7 +85,7 @@ impl Node {
         self.stats.forwards += 1;
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms });
-        // Long polls never end for good. If they held memory, work that must run alone would never start.
+        // A long poll has no grant, and its watcher renews it at once. So its memory would never become free.
         let bytes = if request.operation.is_long_poll() { 0 } else { request.bytes() };
         self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
         tag

@@ -8,7 +8,6 @@ use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::Reply;
-use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::message::{Message, Tag};
 
@@ -151,8 +150,7 @@ impl Node {
 
     /// Fails an operation with a `Busy` error, which reports that this node is overloaded.
     pub(crate) fn reject_busy(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let operations = self.operations() as u64;
-        self.finish(step, tag, Err(OpError::Busy { operations }));
+        self.finish(step, tag, Err(self.busy()));
     }
 
     /// Sends an operation's reply, and records the outcome for retries. The operation then ends, or waits for slow

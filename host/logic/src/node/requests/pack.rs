@@ -239,7 +239,7 @@ impl Node {
     pub(crate) fn pack_timed_out(&self, op: &PackOp) -> OpError {
         match self.comparison_progress(&op.pack) {
             Ok(progress) if progress.done < progress.needed => self.uncompared(op.pack.span.partition, &progress),
-            Ok(_) => OpError::Busy { operations: self.operations() as u64 },
+            Ok(_) => self.busy(),
             Err(error) => error,
         }
     }

@@ -113,7 +113,7 @@ impl Node {
             }
             (false, true) => {
                 if self.watches.log.waiting() >= self.view.limits.watched_partitions_max {
-                    return Err(OpError::Busy { operations: self.operations() as u64 });
+                    return Err(self.busy());
                 }
                 // Wait for a change only until halfway to the request's deadline. If another node forwarded the
                 // request, the reply then arrives before that node times out.

@@ -143,7 +143,7 @@ impl Jobs {
     }
 
     /// Whether the disk queue has memory for a job of this size.
-    pub(crate) const fn has_memory(&self, limits: &Limits, bytes: usize) -> bool {
+    pub(crate) fn has_memory(&self, limits: &Limits, bytes: usize) -> bool {
         fits(limits, self.bytes, bytes, true)
     }
 

@@ -12,7 +12,7 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, Tag, Want, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::page::{Listing, Show, Span};
-use crate::protocol::request::Request;
+use crate::protocol::request::{CallPart, Request};
 use crate::testing::{FIRST, done, formed, key};
 use alloc::vec::Vec;
 
@@ -91,11 +91,27 @@ fn a_thousand_ranges_read_only_as_many_pages_as_the_budget_holds() {
 }
 
 #[test]
-fn a_call_that_has_begun_goes_on_while_others_wait() {
-    let mut solo = node(Limits { operations_bytes_max: 10_000, ..Limits::default() });
-    let begun: Vec<_> = (0..3).map(|ticket| jobs(&submit(&mut solo, ticket, get()))).collect();
-    assert_eq!(begun, [1, 1, 0]);
-    assert_eq!(jobs(&submit(&mut solo, 3, Request { continues_call: true, ..get() })), 1);
+fn a_call_waits_as_a_whole_and_keeps_its_grant_until_it_is_closed() {
+    let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
+    let open = Request { part: CallPart::Opens { requests: 100 }, ..get() };
+    let opened: Vec<_> = (0..9).flat_map(|ticket| submit(&mut solo, ticket, open.clone())).collect();
+    assert_eq!(opened, (0..7).map(|ticket| Effect::Opened(Ticket(ticket))).collect::<Vec<_>>());
+    let part = Request { part: CallPart::Continues, ..get() };
+    assert_eq!((100..200).map(|ticket| jobs(&submit(&mut solo, ticket, part.clone()))).sum::<usize>(), 100);
+    assert_eq!(refused(&solo.after(2_500)), [7, 8]);
+    solo.after(2_500);
+    assert_eq!(submit(&mut solo, 9, open), []);
+    assert_eq!(solo.feed(Input::Closed(Ticket(0))), [Effect::Opened(Ticket(9))]);
+    (1..=9).for_each(|ticket| drop(solo.feed(Input::Closed(Ticket(ticket)))));
+    assert_eq!(solo.node.load().reserved_bytes, 0);
+}
+
+#[test]
+fn work_above_the_budget_starts_although_small_requests_never_cease() {
+    let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
+    submit(&mut solo, 1, get());
+    assert_eq!(jobs(&submit(&mut solo, 2, put_of(key("k"), 2 * MIB))), 1);
+    assert_eq!(submit(&mut solo, 3, put_of(key("l"), 2 * MIB)), []);
 }
 
 #[test]

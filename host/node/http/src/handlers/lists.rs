@@ -96,17 +96,15 @@ pub(crate) async fn scan(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let begin = || {
+    let begin = async {
         let mut request = Params::scan(query(&uri), keyspace_of(uri.path(), "scan")?)?;
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((
-            mks_runtime::service::stream::scan::start(&handle, StreamClient { caller, unread, stopping }, plan)?,
-            detail,
-        ))
+        let reader = StreamClient { caller, unread, stopping, timeout: None };
+        Ok((mks_runtime::service::stream::scan::start(&handle, reader, plan).await?, detail))
     };
-    match begin() {
+    match begin.await {
         Err(refusal) => Refusal::counted(refusal, &handle),
         Ok((chunks, detail)) => {
             let lines = chunks.map(move |chunk| Ok::<_, Infallible>(lines(chunk, detail)));
@@ -135,9 +133,12 @@ pub(crate) async fn watch(
         }
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.watch(request))?;
-        let notices =
-            mks_runtime::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, plan)
-                .await?;
+        let notices = mks_runtime::service::stream::watch::start(
+            &handle,
+            StreamClient { caller, unread, stopping, timeout: None },
+            plan,
+        )
+        .await?;
         let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
         Ok((Extension(Pool::Streams), events).into_response())
     };

@@ -18,7 +18,7 @@ use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::net::{BufferBudget, Reservation, Unread};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
-use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
+use crate::service::call::{Call, OpenCall, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::status::SpeedMonitor;
 use crate::service::view::{ChangeView, NodeView, VIEW_PERIOD};
 use arc_swap::ArcSwap;
@@ -142,6 +142,8 @@ struct EventLoop {
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
     waiting: BTreeMap<Ticket, PendingRequest>,
+    /// Brings the tickets of the open calls that have ended.
+    closed: (mpsc::UnboundedSender<Ticket>, mpsc::UnboundedReceiver<Ticket>),
     /// The replies to single requests that wait for [`Self::flush`].
     replies: Vec<(Waiter, Reply, Option<Reservation>)>,
     /// Counts large replies on their way to their handlers.
@@ -182,6 +184,7 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
         done_at_once: VecDeque::new(),
         tickets: 0,
         waiting: BTreeMap::new(),
+        closed: mpsc::unbounded_channel(),
         replies: Vec::new(),
         unread: Unread::new(Arc::clone(&parts.buffer_budget)),
         unwritten_bytes: 0,
@@ -238,6 +241,7 @@ impl EventLoop {
                     let now = self.parts.links.clock.now();
                     calls.drain(..).for_each(|call| self.call(now, call));
                 }
+                Some(ticket) = self.closed.1.recv() => self.close_calls(ticket),
                 Some(call) = self.parts.operators.recv() => match call {
                     OperatorCall::Repair(call) => self.repair(call),
                     OperatorCall::Scrub(call) => self.scrub(call),
@@ -325,6 +329,14 @@ impl EventLoop {
         }
     }
 
+    /// Tells the logic of all open calls that have ended.
+    fn close_calls(&mut self, first: Ticket) {
+        self.step(Input::Closed(first));
+        while let Ok(ticket) = self.closed.1.try_recv() {
+            self.step(Input::Closed(ticket));
+        }
+    }
+
     /// Tells the logic which requests have lost their callers. Their replies then count in no metric.
     fn end_abandoned(&mut self) {
         let gone = self.waiting.extract_if(.., |_, request| request.waiter.has_gone());
@@ -388,7 +400,7 @@ impl EventLoop {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let kind = request.operation.is_measured().then(|| request.operation.kind());
-        if kind.is_some() {
+        if kind.is_some() && !matches!(waiter, Waiter::Opening(_)) {
             self.parts.metrics.traffic.request(&request.operation);
         }
         let listed = if let Operation::List(listing) = &request.operation { Some(listing.span.keyspace) } else { None };
@@ -470,6 +482,13 @@ impl EventLoop {
             // again later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
+            Effect::Opened(ticket) => {
+                // If the caller has gone, dropping the call closes it.
+                let call = OpenCall { ticket, closed: self.closed.0.clone() };
+                if let Some(PendingRequest { waiter: Waiter::Opening(turn), .. }) = self.waiting.remove(&ticket) {
+                    drop(turn.send(Ok(call)));
+                }
+            }
         }
     }
 
@@ -487,7 +506,7 @@ impl EventLoop {
                     self.replies.push((waiter, reply, memory));
                 }
                 // A session charges each reply to its memory limit, and must do so before more requests are admitted.
-                Waiter::Session { .. } => waiter.answer(reply),
+                Waiter::Session { .. } | Waiter::Opening(_) => waiter.answer(reply),
             }
         }
     }

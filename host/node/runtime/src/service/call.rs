@@ -8,6 +8,8 @@ use mks_format::token::TokenSigner;
 use mks_logic::model::id::PartitionId;
 use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::request::Request;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -20,6 +22,8 @@ pub type HeldReply = (Reply, Option<Reservation>);
 pub enum Waiter {
     /// A single request, outside a session. Its handler waits for the reply on this channel.
     One(oneshot::Sender<HeldReply>),
+    /// A request that only waits for the turn of its call.
+    Opening(oneshot::Sender<Result<OpenCall, OpError>>),
     /// The request is one of many in a pipelined gRPC session. Replies may arrive in any order, so each reply carries
     /// the operation id that the client chose.
     Session {
@@ -35,6 +39,20 @@ pub enum Waiter {
         /// number of operations in flight.
         replies: mpsc::UnboundedSender<SessionReply>,
     },
+}
+
+/// The turn of a call of several requests. Until this is dropped, the call counts as running.
+#[derive(Debug)]
+pub struct OpenCall {
+    pub(crate) ticket: Ticket,
+    pub(crate) closed: mpsc::UnboundedSender<Ticket>,
+}
+
+impl Drop for OpenCall {
+    fn drop(&mut self) {
+        // This fails only if the event loop has ended.
+        let _ = self.closed.send(self.ticket);
+    }
 }
 
 /// A reply that is queued in a session until the client reads it.
@@ -59,6 +77,7 @@ impl Waiter {
     pub(crate) fn has_gone(&self) -> bool {
         match self {
             Self::One(reply) => reply.is_closed(),
+            Self::Opening(turn) => turn.is_closed(),
             Self::Session { replies, .. } => replies.is_closed(),
         }
     }
@@ -67,6 +86,7 @@ impl Waiter {
     pub(crate) fn answer_within(self, mut reply: Reply, memory: Option<Reservation>) {
         match self {
             Self::One(sender) => drop(sender.send((reply, memory))),
+            Self::Opening(turn) => drop(reply.map_err(|error| turn.send(Err(error)))),
             Self::Session { id, signer, disclosure, unread, replies } => {
                 disclosure.apply(&mut reply);
                 let reply = unread.hold(&mut reply).map(|held| (reply, held));

@@ -12,7 +12,7 @@ use mks_format::fault::{Fault, Reason};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{CallPart, Request};
 use mks_proto::v1::{BatchItem, BatchRequest, DeleteRangeRequest, DeleteRangeResponse, Item, Key};
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ pub async fn delete_page(
     let signer = handle.signer(&listing);
     let Operation::List(first) = &listing.operation else { return Err(Fault::wrong_answer()) };
     let this_page = signer.next_page_token(Some(&first.span.start));
-    let page = convert::ranged(handle, handle.call(listing).await, &signer)?;
+    let _turn = handle.open(&listing, 1, None).await?;
+    let page = convert::ranged(handle, handle.call(Request { part: CallPart::Continues, ..listing }).await, &signer)?;
     if page.items.is_empty() {
         let session = options.unwrap_or_default().session;
         return Ok(DeleteRangeResponse { next: page.next, session, ..DeleteRangeResponse::default() });
@@ -51,7 +52,7 @@ pub async fn delete_page(
     let batch = BatchRequest { items: page.items.into_iter().map(delete).collect(), options };
     let batch = admit(handle, caller, batch, timeout).await?;
     let signer = handle.signer(&batch);
-    let reply = handle.call(Request { continues_call: true, ..batch }).await;
+    let reply = handle.call(Request { part: CallPart::Continues, ..batch }).await;
     let session = signer.sign_session(&reply);
     tally(reply, this_page, page.next, session, |error| request_fault(handle, error))
 }

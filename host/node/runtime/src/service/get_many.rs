@@ -10,9 +10,9 @@ use crate::service::handle::Handle;
 use futures_util::future::join_all;
 use mks_format::fault::Fault;
 use mks_format::token::session_at_home;
-use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::request::Request;
+use mks_logic::admission::FIRST_GETS_MAX;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::request::{CallPart, Request};
 use mks_proto::v1::{GetManyRequest, GetManyResponse};
 use prost::Message as _;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 /// The size limit of all results together. It keeps a response below the 4 MiB that gRPC libraries accept by default.
 const RESULTS_BYTES_MAX: usize = 3 << 20;
-const FIRST_WAVE: usize = 16;
 const WAVE_MAX: usize = 128;
 
 /// Reads the keys in order, until all are read or the response is full. `timeout` is the transport's limit for the
@@ -38,24 +37,23 @@ pub async fn get_many(
     let begun = Instant::now();
     let gets = check(handle, caller, |checker| checker.within(timeout).get_many(request))?;
     let mut session = gets.first().and_then(|get| session_at_home(&handle.state.load(), handle.node, get));
+    let _turn = match gets.first() {
+        Some(first) => handle.open(first, gets.len(), None).await?,
+        None => None,
+    };
     let read = async |mut get: Request| {
+        get.part = CallPart::Continues;
         let allowed_ms = get.deadline_ms.unwrap_or(handle.limits.deadline_default_ms);
         get.deadline_ms = Some(allowed_ms.saturating_sub(begun.elapsed().as_millis() as u64).max(1));
         (get.operation.key().cloned(), handle.signer(&get), handle.call(get).await)
     };
     let mut gets = gets.into_iter();
-    let mut wave = FIRST_WAVE;
+    let mut wave = FIRST_GETS_MAX;
     let mut results = Vec::new();
     let mut reservations = Vec::new();
     let mut bytes = 0;
     'waves: while gets.len() > 0 {
-        let continues_call = !results.is_empty();
-        let replies = join_all(gets.by_ref().take(wave).map(|get| read(Request { continues_call, ..get }))).await;
-        // An overloaded node serves some calls whole, instead of a few keys of each.
-        if !continues_call && let Some((.., Err(busy))) = replies.iter().find(|(.., reply)| is_busy(reply)) {
-            return Err(busy.clone().into());
-        }
-        for (key, signer, mut reply) in replies {
+        for (key, signer, mut reply) in join_all(gets.by_ref().take(wave).map(&read)).await {
             caller.charge(&reply);
             match Arc::clone(&unread).hold(&mut reply) {
                 Ok(reservation) => reservations.push(reservation),
@@ -80,8 +78,4 @@ pub async fn get_many(
     }
     let session = session.map(|session| handle.tokens.sign_session(handle.state.load().cluster, &session));
     Ok(GetManyResponse { results, session: session.unwrap_or_default() })
-}
-
-const fn is_busy(reply: &Reply) -> bool {
-    matches!(reply, Err(OpError::Busy { .. }))
 }

@@ -4,7 +4,7 @@ use crate::net::BufferBudget;
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Tracer};
 use crate::security::Security;
-use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
+use crate::service::call::{Call, OpenCall, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::history::History;
 use crate::service::pace::StreamLimits;
 use crate::service::tombstones::ResolverProbes;
@@ -23,7 +23,7 @@ use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{CallPart, Request};
 use mks_os::lifecycle::Lifecycle;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
 use mks_registry::Plugins;
@@ -230,6 +230,28 @@ impl Handle {
         let shutdown_error = self.shutdown_error(&request);
         self.submit(Call { request, waiter: Waiter::One(sender), trace });
         receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
+    }
+
+    /// Waits for the turn of a call that will make as many `requests` like `first`. `timeout` is the transport's limit.
+    ///
+    /// `None` if the node does not serve, which each of the requests then reports.
+    ///
+    /// # Errors
+    /// [`OpError::Busy`] if the node is overloaded.
+    pub(crate) async fn open(
+        &self,
+        first: &Request,
+        requests: usize,
+        timeout: Option<Duration>,
+    ) -> Result<Option<OpenCall>, OpError> {
+        let deadline_ms = first.deadline_ms.into_iter().chain(timeout.map(|left| left.as_millis() as u64)).min();
+        let request = Request { part: CallPart::Opens { requests: requests as u32 }, deadline_ms, ..first.clone() };
+        let (sender, turn) = oneshot::channel();
+        self.submit(Call { request, waiter: Waiter::Opening(sender), trace: None });
+        match turn.await {
+            Ok(Err(busy @ OpError::Busy { .. })) => Err(busy),
+            turn => Ok(turn.ok().and_then(Result::ok)),
+        }
     }
 
     /// The error for a request that the event loop accepted but did not answer before it exited.

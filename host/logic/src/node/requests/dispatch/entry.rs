@@ -3,8 +3,9 @@
 use crate::admission::{Demand, Pending, Usage, Verdict};
 use crate::node::{Client, Node, Step, Waiter};
 use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
 use crate::protocol::operation::Operation;
-use crate::protocol::request::Request;
+use crate::protocol::request::{CallPart, Request};
 
 /// Borrows what the operations of a node use. A method would borrow the whole node, including its admission.
 macro_rules! usage {
@@ -32,7 +33,7 @@ impl Node {
             let Pending { waiter, deadline, mut request } = pending;
             // While the request waited, its keyspace may have changed, and another attempt may have written.
             let started = match self.check_now(waiter, &mut request) {
-                Ok(()) if starts => self.start_request(step, (waiter, deadline), request),
+                Ok(()) if starts => self.start_granted(step, (waiter, deadline), request),
                 Ok(()) => Err(self.overloaded()),
                 Err(error) => Err(error),
             };
@@ -43,6 +44,10 @@ impl Node {
     }
 
     fn check_now(&mut self, waiter: Waiter, request: &mut Request) -> Result<(), OpError> {
+        // Each request of the call gets its own error.
+        if let CallPart::Opens { .. } = request.part {
+            return Ok(());
+        }
         self.relate_to_attempts(waiter, request);
         self.check_request(request)?;
         self.check_loss(request)
@@ -52,23 +57,30 @@ impl Node {
         let ((waiter, deadline), now) = (client, step.now.mono_us);
         // A long poll is no work, and brings no data.
         if request.operation.is_long_poll() {
-            return self.check_capacity(1).and_then(|()| self.start_request(step, client, request));
+            return self.check_capacity(1).and_then(|()| self.start_granted(step, client, request));
         }
         let demand = Demand::of(&request, self.operations_of(&request), &self.view.limits);
-        let is_forwarded = matches!(waiter, Waiter::Peer { .. });
-        let is_admitted = is_forwarded || request.continues_call;
+        let is_admitted = matches!(waiter, Waiter::Peer { .. }) || request.part == CallPart::Continues;
         let has_grant = if is_admitted {
-            self.admission.try_continue(waiter, &demand, usage!(self), (!is_forwarded).then_some((now, deadline)))
+            self.admission.try_continue(waiter, &demand, usage!(self))
         } else {
             self.admission.try_start(now, client, &demand, usage!(self))
         };
         if has_grant {
-            self.start_request(step, client, request)
+            self.start_granted(step, client, request)
         } else if is_admitted || self.admission.enqueue(now, Pending { waiter, deadline, request }, demand).is_some() {
             Err(self.overloaded())
         } else {
             Ok(())
         }
+    }
+
+    fn start_granted(&mut self, step: &mut Step<'_>, client: Client, request: Request) -> Result<(), OpError> {
+        if let (CallPart::Opens { .. }, (Waiter::Client(ticket), _)) = (request.part, client) {
+            step.out.push(Effect::Opened(ticket));
+            return Ok(());
+        }
+        self.start_request(step, client, request)
     }
 
     /// How many operations a request runs at once. An item of a batch takes two if it reads its key before it writes.
@@ -79,6 +91,11 @@ impl Node {
 
     fn overloaded(&mut self) -> OpError {
         self.stats.shed += 1;
+        self.busy()
+    }
+
+    /// The refusal of a request for which this node has no capacity.
+    pub(crate) fn busy(&self) -> OpError {
         OpError::Busy { operations: (self.operations() + self.admission.waiting()) as u64 }
     }
 }

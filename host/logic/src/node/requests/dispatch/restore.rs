@@ -21,8 +21,7 @@ impl Node {
         });
         let Some(id) = unfit else { return Ok(()) };
         // A restore's request is told to retry, because this node may not have heard of the restore yet.
-        Err(OpError::if_restoring(&self.view.state, id)
-            .unwrap_or(OpError::Busy { operations: self.operations() as u64 }))
+        Err(OpError::if_restoring(&self.view.state, id).unwrap_or(self.busy()))
     }
 
     /// Ends the requests for single keys of each keyspace that was closed or opened since the state `before`, or is

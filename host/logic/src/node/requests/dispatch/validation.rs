@@ -122,7 +122,7 @@ impl Node {
 
     /// Handles the findings of a validator.
     pub(crate) fn on_validator_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
-        let busy = OpError::Busy { operations: self.operations() as u64 };
+        let busy = self.busy();
         let (Some(Op { kind: OpKind::Validation(op), .. }), PluginOutput::Many(outputs)) =
             (self.ops.get_mut(&tag), output)
         else {

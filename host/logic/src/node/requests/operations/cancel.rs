@@ -5,7 +5,6 @@
 use crate::cluster::CANCEL_LEVEL;
 use crate::model::id::NodeId;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
-use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Ticket};
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::BTreeSet;
@@ -29,7 +28,7 @@ impl Node {
         let mut running = BTreeSet::new();
         for waiter in tickets.into_iter().map(Waiter::Client) {
             if self.admission.withdraw(waiter).is_some() {
-                self.reply(step, waiter, Err(OpError::Busy { operations: self.operations() as u64 }));
+                self.reply(step, waiter, Err(self.busy()));
             } else {
                 running.insert(waiter);
             }

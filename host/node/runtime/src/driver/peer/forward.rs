@@ -18,7 +18,7 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
 use mks_logic::protocol::reach::Reach;
-use mks_logic::protocol::request::{Origin, Request, Turn};
+use mks_logic::protocol::request::{CallPart, Origin, Request, Turn};
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
@@ -159,7 +159,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         may_be_first: wire.may_be_first,
         last_seen: wire.last_seen.map(Hlc),
         is_write_only: wire.is_write_only,
-        continues_call: false,
+        part: CallPart::Whole,
         turn: Turn::Free,
         first_arrived_ms: wire.first_arrived_ms,
         origin: match (wire.restores, wire.undoes) {

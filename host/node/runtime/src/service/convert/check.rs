@@ -24,7 +24,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::port;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Item, Operation, OperationKind};
-use mks_logic::protocol::request::{Origin, Request, Turn};
+use mks_logic::protocol::request::{CallPart, Origin, Request, Turn};
 use mks_logic::protocol::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
@@ -269,7 +269,7 @@ impl<'a> Checker<'a> {
             may_be_first: false,
             last_seen: None,
             is_write_only: false,
-            continues_call: false,
+            part: CallPart::Whole,
             turn: Turn::Free,
             first_arrived_ms: None,
             context: None,
@@ -449,7 +449,7 @@ impl<'a> Checker<'a> {
             may_be_first: options.may_be_first && !request_id.is_some_and(is_of_library),
             last_seen: options.last_seen.map(Hlc),
             is_write_only: !keyspaces.iter().all(|keyspace| self.may_read(keyspace)),
-            continues_call: false,
+            part: CallPart::Whole,
             turn: Turn::Free,
             first_arrived_ms: None,
             context: None,

@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(300);
 const YIELD_AFTER: Duration = Duration::from_secs(10);
 /// How long a read may hold the memory reserved for its result. A slower read is probably waiting for a replica, so its
 /// reservation is released for other requests to use.
-const RESERVED_FOR: Duration = Duration::from_secs(1);
+pub(super) const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The identity and the connection state of a client that receives a stream of scan or watch results.
 #[derive(Debug)]
@@ -35,6 +35,8 @@ pub struct StreamClient {
     /// Accounts for the memory of responses that the client has not yet read from its connection.
     pub unread: Arc<Unread>,
     pub stopping: Stopping,
+    /// The time that is left of the transport's limit for the call.
+    pub timeout: Option<Duration>,
 }
 
 /// The response messages of a scan or watch. An error ends the stream.

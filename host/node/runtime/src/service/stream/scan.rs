@@ -7,6 +7,7 @@
 use super::delivery::{ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
 use super::read_ahead::{Page, ReadAhead};
 use crate::net::{Reservation, Unread};
+use crate::service::call::OpenCall;
 use crate::service::handle::Handle;
 use crate::service::pace::{Slot, Throttle};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use mks_format::token::TokenSigner;
 use mks_logic::model::id::{KeyspaceId, PartitionId};
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::{Listed, Show, Span};
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{CallPart, Request};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,18 +91,21 @@ pub struct ScanChunk {
 /// Starts a scan. The scan runs until the client has all keys, disconnects, or loses the right to scan.
 ///
 /// # Errors
-/// [`Reason::Busy`] if the node already serves its maximum number of scans.
-pub fn start(
+/// [`Reason::Busy`] if the node is overloaded, or already serves its maximum number of scans.
+pub async fn start(
     handle: &Handle,
     reader: StreamClient,
-    plan: ScanPlan,
+    mut plan: ScanPlan,
 ) -> Result<ResponseStream<(ScanChunk, TokenSigner)>, Fault> {
     handle.check_serves_streams()?;
     let slot = enter(handle)?;
-    let StreamClient { caller, unread, stopping } = reader;
+    let StreamClient { caller, unread, stopping, timeout } = reader;
+    let turn = handle.open(&plan.request, 1, timeout).await?;
+    plan.request.part = CallPart::Continues;
     let keyspace = plan.keyspace;
     let ahead = ReadAhead::new(handle, Arc::clone(&unread), plan.partitions.end, plan.bytes_per_second);
-    let scan = Scan { handle: handle.clone(), throttle: Throttle::new(plan.bytes_per_second), plan, unread, ahead };
+    let scan =
+        Scan { handle: handle.clone(), throttle: Throttle::new(plan.bytes_per_second), plan, unread, ahead, turn };
     let chunks = try_unfold(Some(scan), |scan| async {
         let Some(mut scan) = scan else { return Ok(None) };
         let chunk = scan.next().await?;
@@ -129,6 +133,8 @@ struct Scan {
     throttle: Throttle,
     unread: Arc<Unread>,
     ahead: ReadAhead,
+    /// Covers the pages of the first message. Each later page waits for its own turn.
+    turn: Option<OpenCall>,
 }
 
 impl Scan {
@@ -136,6 +142,7 @@ impl Scan {
     async fn next(&mut self) -> Result<ScanChunk, Fault> {
         let mut reservation = self.unread.reserve_page().await;
         let chunk = read_into(&mut reservation, self.read()).await?;
+        (self.turn, self.plan.request.part) = (None, CallPart::Whole);
         reservation.resize(chunk.found.iter().map(Listed::bytes).sum());
         Ok(ScanChunk { _reservation: Some(reservation), ..chunk })
     }

@@ -1,7 +1,8 @@
 //! Serves one client's watch: long-polls the owners for changed keys, and reserves memory for the results.
 
-use super::delivery::{ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
+use super::delivery::{RESERVED_FOR, ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
 use crate::net::{Reservation, Unread};
+use crate::service::call::OpenCall;
 use crate::service::handle::Handle;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,7 +18,7 @@ use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show};
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{CallPart, Request};
 use mks_logic::protocol::watch::{Poll, Polled};
 use std::pin::pin;
 use std::sync::Arc;
@@ -62,7 +63,7 @@ pub struct WatchPlan {
 /// Starts a watch.
 ///
 /// # Errors
-/// [`Reason::Busy`] if the node's clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
+/// [`Reason::Busy`] if the node is overloaded, or its clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
 /// closed. The error of a filter that refuses its argument.
 pub async fn start(
     handle: &Handle,
@@ -70,7 +71,7 @@ pub async fn start(
     WatchPlan { polls, filter }: WatchPlan,
 ) -> Result<ResponseStream<Notice>, Fault> {
     handle.check_serves_streams()?;
-    let StreamClient { caller, unread, stopping } = reader;
+    let StreamClient { caller, unread, stopping, timeout } = reader;
     let keyspace = polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace;
     OpError::if_restoring(&handle.state.load(), keyspace).map_or(Ok(()), Err)?;
     let slot = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
@@ -84,7 +85,10 @@ pub async fn start(
     if let Some(filter) = &filter {
         try_filter(handle, &polls[0], filter).await?;
     }
+    let first = Request::new(Operation::Watch(Box::new(Poll { waits: false, ..polls[0].clone() })));
+    let turn = handle.open(&first, 1, timeout).await?;
     let watch = Watch {
+        turn,
         handle: Arc::new(handle.clone()),
         filter,
         subscription: Subscription::new(polls, 0),
@@ -92,7 +96,12 @@ pub async fn start(
         running: FuturesUnordered::new(),
         unread,
     };
-    let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
+    let notices = try_unfold(watch, |mut watch| async {
+        let notice = watch.next().await?;
+        // With changes, the watch may have to wait for its client, and must not hold its turn meanwhile.
+        watch.turn.take_if(|_| notice.live || !notice.changes.is_empty());
+        Ok(Some((notice, watch)))
+    });
     Ok(caller.guard(OperationKind::Watch.into(), keyspace, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
@@ -131,6 +140,8 @@ struct Watch {
     /// When the watch started. `subscription` measures all times from this instant.
     began: Instant,
     running: FuturesUnordered<BoxFuture<'static, PollResult>>,
+    /// Covers the polls until the watch has its first changes or has caught up, for [`RESERVED_FOR`] at most. Each later one waits for its own turn.
+    turn: Option<OpenCall>,
     unread: Arc<Unread>,
 }
 
@@ -164,6 +175,7 @@ impl Watch {
                         return Ok(self.with_tokens(notice, reservation));
                     }
                 }
+                () = sleep_until(self.began + RESERVED_FOR), if self.turn.is_some() => self.turn = None,
                 () = sleep_until(self.began + Duration::from_micros(wake_us.unwrap_or(0))), if wake_us.is_some() => {
                     if let Some(notice) = self.subscription.tick(self.now_us()) {
                         return Ok(self.with_tokens(notice, None));
@@ -185,7 +197,13 @@ impl Watch {
 
     fn request(&self, at: usize) -> Request {
         let poll = Box::new(self.subscription.polls()[at].clone());
-        Request { deadline_ms: Some(POLL_MS), filter: self.filter.clone(), ..Request::new(Operation::Watch(poll)) }
+        let part = if self.turn.is_some() { CallPart::Continues } else { CallPart::Whole };
+        Request {
+            part,
+            deadline_ms: Some(POLL_MS),
+            filter: self.filter.clone(),
+            ..Request::new(Operation::Watch(poll))
+        }
     }
 
     /// Long-polls a replica of one partition for changed keys. `at` is an index into [`Subscription::polls`]. A poll

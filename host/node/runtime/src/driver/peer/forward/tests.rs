@@ -52,7 +52,7 @@ fn requests() -> Vec<Request> {
         may_be_first: number.is_multiple_of(2),
         last_seen: Some(Hlc(number.into())),
         is_write_only: number > 0,
-        continues_call: false,
+        part: CallPart::Whole,
         turn: mks_logic::protocol::request::Turn::Free,
         session: Some(Box::default()),
         expires_ms: Some(number.into()),
