@@ -44,7 +44,7 @@ pub(crate) struct HeldWrite {
     unanswered: Nodes,
     /// Owners get the claim from this time on, when the id is no longer ahead of the clock.
     claims_at: MonoUs,
-    /// The grants that win the claim. Zero if the attempt claims nothing.
+    /// The grants that win the claim.
     needed: usize,
     answers: usize,
     grants: usize,
@@ -173,8 +173,8 @@ impl Node {
         let quiet_in_ms = |began_ms: u64| (began_ms + self.quiet_after_ms()).saturating_sub(now_ms);
         // Only a retry can follow an attempt that has claimed nothing.
         let prompt = beginning.filter(|_| !may_be_first).map_or(0, |beginning| quiet_in_ms(beginning.made_ms));
-        let is_long_over = beginning.is_some_and(|beginning| quiet_in_ms(beginning.latest_ms()) == 0);
-        let (unanswered, needed) = if is_long_over { (Nodes::new(), 0) } else { self.claim_quorum(&key, &request) };
+        // Even an id that seems too old for a first attempt is claimed, because the clocks may be set back.
+        let (unanswered, needed) = self.claim_quorum(&key, &request);
         let (fence, quiet_at) = (beginning.map(|beginning| beginning.fence), step.now.mono_us + prompt * 1_000);
         let (bytes, has_rival) = (request.bytes(), request.retried);
         let held = HeldWrite {
