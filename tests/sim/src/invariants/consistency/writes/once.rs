@@ -33,8 +33,8 @@ struct Put {
 pub(crate) struct Once {
     /// By their values, which are unique.
     puts: BTreeMap<u64, Put>,
-    /// The acknowledged writes: the position of each in the history, and its timestamp.
-    acked: Vec<(usize, Hlc)>,
+    /// The acknowledged writes: the position of each in the history, its timestamp, and whether it was overruled.
+    acked: Vec<(usize, Hlc, bool)>,
 }
 
 impl Once {
@@ -53,12 +53,14 @@ impl Once {
         else {
             return Ok(());
         };
-        let is_replaced = |(at, written): &&(usize, Hlc)| {
+        let is_replaced = |(at, written, is_overruled): &&(usize, Hlc, bool)| {
             let later = &events[*at];
-            later.key == event.key && later.began > seen_at && *written < version.written
+            // The resolver has kept the value against that write, and a retry stores again what it has found.
+            let had_no_effect = *is_overruled && version.is_backdated();
+            !had_no_effect && later.key == event.key && later.began > seen_at && *written < version.written
         };
         sim.count_checks(1);
-        let Some((at, _)) = self.acked.iter().find(is_replaced) else { return Ok(()) };
+        let Some((at, ..)) = self.acked.iter().find(is_replaced) else { return Ok(()) };
         let is_across_regions = events[*at].home != event.home || !sim.binds(event.home, event.home);
         if sim.excuses(Excuse::NewTimestamp, is_same_attempt && event.ended.is_none())
             || sim.excuses(Excuse::OtherRegion, is_across_regions)
@@ -99,8 +101,8 @@ impl Invariant for Once {
                 (Ok(Answer::Found { versions, .. }), _) => {
                     versions.iter().filter_map(|version| version.value.as_deref()).flat_map(numbers).collect()
                 }
-                (Ok(Answer::Written { written, .. }), Action::Write(value)) => {
-                    self.acked.extend(event.ended.map(|_| (*at, *written)));
+                (Ok(Answer::Written { written, is_overruled, .. }), Action::Write(value)) => {
+                    self.acked.extend(event.ended.map(|_| (*at, *written, *is_overruled)));
                     value.iter().copied().collect()
                 }
                 _ => continue,
