@@ -10,7 +10,7 @@ mod window;
 pub(crate) use demand::Demand;
 pub use demand::{BYTES_PER_COST, FIRST_GETS_MAX};
 pub use turns::{Turn, Turns};
-pub use window::{Started, Window};
+pub use window::{Started, WRITE_SLACK_US, Window};
 
 use crate::model::id::{Key, KeyspaceId};
 use crate::model::limits::Limits;
@@ -18,8 +18,10 @@ use crate::model::time::MonoUs;
 use crate::protocol::answer::Reply;
 use crate::protocol::error::WriteEffect;
 use crate::protocol::request::Request;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use demand::{Class, FlowId, named_key, turn_key};
+use window::{SLACK_US, Wait};
 
 /// Work that needs at most this much memory is small. It is admitted while large work has used up the budget.
 pub const SMALL_BYTES: usize = 64 << 10;
@@ -58,6 +60,25 @@ pub struct Overload {
     pub keyspace: KeyspaceId,
     /// The key for which most of its requests wait, if one stands out.
     pub busiest: Option<Key>,
+}
+
+/// A flow whose requests wait. With a copy, the server refuses requests before it has paid for passing them to the node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Backlog {
+    flow: FlowId,
+    /// The shortest wait: that of a key for which nothing waits yet.
+    wait: Wait,
+}
+
+impl Backlog {
+    /// Whether the node would refuse `request` at once. The node itself must judge a retry, whose earlier attempt may
+    /// have written.
+    #[must_use]
+    pub fn refuses(&self, request: &Request, limits: &Limits) -> bool {
+        !request.retried
+            && self.wait.is_too_long(request.allowed_us(limits))
+            && Demand::of(request, 1, limits).flow == self.flow
+    }
 }
 
 /// A request that has not started.
@@ -116,7 +137,7 @@ pub(crate) struct Admission<W> {
     reserved_bytes: usize,
     /// The size of the answers that the server has not written to its clients yet.
     pub(crate) unwritten_bytes: usize,
-    waiting: BTreeMap<RequestKey<W>, Waiting<W>>,
+    waiting: BTreeMap<RequestKey<W>, Box<Waiting<W>>>,
     waiting_bytes: usize,
     waiting_operations: usize,
     expiries: BTreeSet<(MonoUs, RequestKey<W>)>,
@@ -187,10 +208,7 @@ impl<W: Copy + Ord> Admission<W> {
     pub(crate) fn enqueue(&mut self, now: MonoUs, pending: Pending<W>, demand: Demand) -> Option<Pending<W>> {
         let Some(flow) = self.flows.get_mut(&demand.flow) else { return Some(pending) };
         let (key, left_us) = (turn_key(&pending.request.operation), pending.deadline.saturating_sub(now));
-        // The estimate keeps a margin to the limit, so that few requests wait in vain. And the longer a request may
-        // wait, the longer a queue must have lasted to be more than a burst.
-        let wait_us = flow.window.time_for(now, flow.turns.cost_before(&key), left_us / 12);
-        if wait_us.is_some_and(|wait_us| wait_us > left_us / 3) {
+        if flow.window.wait_behind(now, flow.turns.cost_before(&key)).is_some_and(|wait| wait.is_too_long(left_us)) {
             flow.refused += 1;
             return Some(pending);
         }
@@ -204,7 +222,7 @@ impl<W: Copy + Ord> Admission<W> {
         self.backlogged.insert(demand.flow);
         self.served.entry(demand.flow.keyspace).or_insert(self.virtual_cost);
         self.expiries.insert((start_by, id));
-        self.waiting.insert(id, Waiting { pending, demand, cost, key, turn, start_by });
+        self.waiting.insert(id, Box::new(Waiting { pending, demand, cost, key, turn, start_by }));
         None
     }
 
@@ -216,7 +234,7 @@ impl<W: Copy + Ord> Admission<W> {
             return self.refuse(oldest);
         }
         if let Some(id) = self.next_to_start(now, usage) {
-            let Waiting { pending, demand, cost, .. } = self.remove(id, true)?;
+            let Waiting { pending, demand, cost, .. } = *self.remove(id, true)?;
             if let Some(served) = self.served.get_mut(&demand.flow.keyspace) {
                 self.virtual_cost = self.virtual_cost.max(*served);
                 *served += cost;
@@ -236,6 +254,18 @@ impl<W: Copy + Ord> Admission<W> {
         let flows = self.backlogged.iter().filter_map(|id| self.flows.get(id));
         let (_, number, waiter) = *flows.max_by_key(|flow| flow.waiting_bytes)?.queue.last()?;
         self.refuse((waiter, number))
+    }
+
+    pub(crate) fn backlogs(&self, now: MonoUs) -> impl Iterator<Item = Backlog> {
+        self.backlogged.iter().filter_map(move |id| {
+            let flow = self.flows.get(id)?;
+            Some(Backlog { flow: *id, wait: flow.window.wait_behind(now, flow.turns.cost_before_key_with(0))? })
+        })
+    }
+
+    /// Counts the requests that the server has refused because of `backlog`.
+    pub(crate) fn note_refused(&mut self, backlog: &Backlog, requests: u64) {
+        self.flows.entry(backlog.flow).and_modify(|flow| flow.refused += requests);
     }
 
     /// When [`Self::next`] may have a verdict although nothing else has happened.
@@ -293,7 +323,7 @@ impl<W: Copy + Ord> Admission<W> {
 
     fn flow(&mut self, id: FlowId, limits: &Limits) -> &mut Flow<W> {
         self.flows.entry(id).or_insert_with(|| Flow {
-            window: Window::new(limits.window_min),
+            window: Window::new(limits.window_min, if id.class == Class::Write { WRITE_SLACK_US } else { SLACK_US }),
             value_bytes: if id.class == Class::Read { VALUE_BYTES_FIRST } else { 0 },
             turns: Turns::default(),
             queue: BTreeSet::new(),
@@ -352,14 +382,14 @@ impl<W: Copy + Ord> Admission<W> {
     }
 
     fn refuse(&mut self, id: RequestKey<W>) -> Option<Verdict<W>> {
-        let Waiting { pending, demand, .. } = self.remove(id, false)?;
+        let Waiting { pending, demand, .. } = *self.remove(id, false)?;
         self.flows.get_mut(&demand.flow)?.refused += 1;
         Some(Verdict::Refuse(pending))
     }
 
-    fn remove(&mut self, id: RequestKey<W>, starts: bool) -> Option<Waiting<W>> {
+    fn remove(&mut self, id: RequestKey<W>, starts: bool) -> Option<Box<Waiting<W>>> {
         let waiting = self.waiting.remove(&id)?;
-        let Waiting { demand, cost, key, turn, start_by, .. } = &waiting;
+        let Waiting { demand, cost, key, turn, start_by, .. } = &*waiting;
         let flow = self.flows.get_mut(&demand.flow)?;
         if starts {
             flow.turns.serve(key, *cost, *turn);

@@ -56,6 +56,7 @@ pub(crate) struct Demand {
 impl Demand {
     /// A batch belongs to the keyspace of its first item.
     pub(crate) fn of(request: &Request, operations: usize, limits: &Limits) -> Self {
+        let requests = if let CallPart::Opens { requests } = request.part { requests as usize } else { 1 };
         let own_bytes = request.bytes();
         let rows_cost = |rows: u32| u64::from(rows.min(limits.page_records_max).div_ceil(ROWS_PER_COST)).max(1);
         let (class, cost, page_bytes) = match (&request.operation, request.operation.kind()) {
@@ -75,9 +76,8 @@ impl Demand {
         };
         let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
         let flow = FlowId { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole };
-        let requests = if let CallPart::Opens { requests } = request.part { requests } else { 1 };
-        let values = FIRST_GETS_MAX.min(requests as usize);
-        Self { flow, cost: cost * u64::from(requests), operations, own_bytes, page_bytes, values }
+        let (cost, operations, own_bytes) = (cost * requests as u64, operations * requests, own_bytes * requests);
+        Self { flow, cost, operations, own_bytes, page_bytes, values: FIRST_GETS_MAX.min(requests) }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.

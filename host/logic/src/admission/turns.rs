@@ -66,8 +66,12 @@ impl<K: Ord> Turns<K> {
 
     /// Estimates the cost of all work that would be served before further work of `key`.
     pub(super) fn cost_before(&self, key: &K) -> u64 {
+        self.cost_before_key_with(self.keys.get(key).map_or(0, |backlog| backlog.cost))
+    }
+
+    /// [`Self::cost_before`] for a key that has the cost `own` waiting.
+    pub(super) fn cost_before_key_with(&self, own: u64) -> u64 {
         // Each key gets one turn, and then at most as much as this one has waiting.
-        let own = self.keys.get(key).map_or(0, |backlog| backlog.cost);
         let mean = self.cost / self.pieces.max(1);
         self.cost.min((own + mean).saturating_mul(self.keys.len() as u64))
     }

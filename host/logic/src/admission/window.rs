@@ -1,12 +1,16 @@
 //! Limits the running work of one flow to what the cluster finishes without long queues.
 //!
-//! A flow has no limit until most of its requests exceed a target latency. By Little's law, it then needs its rate
-//! times that target in flight. More would only wait at the owners, where nothing can be refused cheaply any more.
+//! A flow has no limit until most of its requests are slow. By Little's law, it then needs its rate times its target
+//! latency in flight. More would only wait at the owners, where nothing can be refused cheaply any more.
 
 use crate::model::time::MonoUs;
 
-/// The target latency is twice the latency without load, plus this time. It lets group commits grow large.
-const SLACK_US: u64 = 20_000;
+/// A request is slow if it takes twice the latency without load, plus this time. That is also the target of reads.
+pub(super) const SLACK_US: u64 = 20_000;
+/// The slack in the target latency of writes. They become cheaper in large group commits.
+pub const WRITE_SLACK_US: u64 = 100_000;
+/// Queues may take the time that a deadline leaves, divided by this.
+const SPARE_DIVISOR: u64 = 4;
 /// A request counts against the window for one or two periods of this many target latencies. One that runs longer
 /// waits for a failed node or for its turn, and must not hold up those that don't.
 const PERIOD_TARGETS: u64 = 4;
@@ -54,10 +58,31 @@ struct Rate {
     us: u64,
 }
 
+/// The wait for a flow's window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Wait {
+    expected_us: u64,
+    /// For how long requests have had to wait.
+    lasted_us: u64,
+}
+
+impl Wait {
+    /// Whether a request that has `left_us` is refused at once.
+    ///
+    /// The estimate keeps a margin to the longest wait, so that few requests wait in vain. And the longer a request may
+    /// wait, the longer a queue must have lasted to be more than a burst.
+    pub(super) const fn is_too_long(self, left_us: u64) -> bool {
+        self.expected_us > left_us / 4 && self.lasted_us >= left_us / 12
+    }
+}
+
 /// The congestion window of one flow.
 #[derive(Debug)]
 pub struct Window {
     min: u64,
+    slack_us: u64,
+    /// The mean target latency of the last interval, while the flow has a limit.
+    limited_target_us: u64,
     limit: Option<u64>,
     /// The latency without load. `None` until a request was served.
     base_us: Option<u64>,
@@ -71,11 +96,14 @@ pub struct Window {
 }
 
 impl Window {
-    /// A window that never limits the running cost to less than `min`.
+    /// A window that never limits the running cost to less than `min`. Its target is twice the latency without load,
+    /// plus `slack_us`.
     #[must_use]
-    pub fn new(min: u64) -> Self {
+    pub fn new(min: u64, slack_us: u64) -> Self {
         Self {
             min,
+            slack_us,
+            limited_target_us: 0,
             limit: None,
             base_us: None,
             running: 0,
@@ -107,10 +135,11 @@ impl Window {
         self.interval.was_full = true;
     }
 
-    /// How long the flow needs for `cost`. `None` unless its requests have had to wait for at least `for_us`.
-    pub(super) fn time_for(&self, now: MonoUs, cost: u64, for_us: u64) -> Option<u64> {
-        let rate = self.rate.filter(|rate| now >= rate.since + for_us)?;
-        cost.saturating_mul(rate.us).checked_div(rate.cost)
+    /// The wait behind `cost`. `None` unless requests have had to wait in the last interval.
+    pub(super) fn wait_behind(&self, now: MonoUs, cost: u64) -> Option<Wait> {
+        let rate = self.rate?;
+        let expected_us = cost.saturating_mul(rate.us).checked_div(rate.cost)?;
+        Some(Wait { expected_us, lasted_us: now.saturating_sub(rate.since) })
     }
 
     /// Counts a request until [`Self::end`].
@@ -128,11 +157,12 @@ impl Window {
             let latency_us = now.saturating_sub(at);
             let base_us = *self.base_us.get_or_insert(latency_us);
             // A short deadline leaves less time for queues.
-            let spare_us = deadline.saturating_sub(at + base_us) / 2;
-            let target_us = self.target_us().min(base_us + spare_us);
+            let spare_us = deadline.saturating_sub(at + base_us) / SPARE_DIVISOR;
+            let target_us = base_us + spare_us.min(base_us + self.slack_us);
+            let is_slow = latency_us > self.slow_us().min(target_us);
             let interval = &mut self.interval;
             interval.cost += cost;
-            interval.slow += if latency_us > target_us { cost } else { 0 };
+            interval.slow += if is_slow { cost } else { 0 };
             interval.unloaded += if is_unloaded { cost } else { 0 };
             interval.latency_us += cost * latency_us;
             interval.target_us += cost * target_us;
@@ -149,19 +179,24 @@ impl Window {
         if now >= self.period_ends {
             self.period += 1;
             self.counted = [0, self.counted[0]];
-            self.period_ends = now + PERIOD_TARGETS * self.target_us();
+            self.period_ends = now + PERIOD_TARGETS * self.interval_us();
         }
         // Requests that take longer than the interval must not look as if one interval had been enough for them.
         let has_result = self.interval.cost > 0 || self.running == 0;
-        if has_result && now >= self.interval.began + self.target_us() {
+        if has_result && now >= self.interval.began + self.interval_us() {
             let ended = core::mem::replace(&mut self.interval, Interval { began: now, ..Interval::default() });
             self.measure_rate(now, &ended);
             self.adapt(now, &ended);
         }
     }
 
-    fn target_us(&self) -> u64 {
+    fn slow_us(&self) -> u64 {
         2 * self.base_us.unwrap_or(0) + SLACK_US
+    }
+
+    /// A flow without a limit must notice an overload soon. One with a limit must see whole groups of requests end.
+    fn interval_us(&self) -> u64 {
+        self.slow_us().max(self.limited_target_us)
     }
 
     fn measure_rate(&mut self, now: MonoUs, ended: &Interval) {
@@ -182,7 +217,7 @@ impl Window {
         let is_unloaded = ended.unloaded * 2 > ended.cost;
         if let Some(mean_us) = ended.latency_us.checked_div(ended.cost) {
             // A flow that is slow without a load of its own has a longer path now, such as a slower disk.
-            let most_us = if is_slow && is_unloaded { self.target_us() } else { self.base_us.unwrap_or(mean_us) };
+            let most_us = if is_slow && is_unloaded { self.slow_us() } else { self.base_us.unwrap_or(mean_us) };
             self.base_us = Some(mean_us.min(most_us));
         }
         let needed = (ended.target_us / (now - ended.began) + self.min / GROWTH_DIVISOR).max(self.min);
@@ -193,6 +228,7 @@ impl Window {
         } else {
             None
         };
+        self.limited_target_us = self.limit.and(ended.target_us.checked_div(ended.cost)).unwrap_or(0);
     }
 }
 
@@ -217,7 +253,7 @@ mod tests {
     impl Path {
         /// A path that has served one request without load.
         fn new(service_us: u64, link_us: u64) -> Self {
-            let mut window = Window::new(MIN);
+            let mut window = Window::new(MIN, SLACK_US);
             let first = window.start(0, 1, 5_000 * MS);
             window.end(service_us + link_us, first, true);
             Self { window, now: service_us + link_us, service_us, link_us, free_at: 0, running: VecDeque::new() }
@@ -264,9 +300,18 @@ mod tests {
             let (served, latency_us) = path.offer(per_ms, 2_000);
             assert!(served >= 19_000, "{served} of 20,000 at {per_ms} a millisecond behind {link_us} us");
             assert!(latency_us < 3 * link_us + 2 * SLACK_US, "{latency_us} us behind {link_us} us");
-            let time_us = path.window.time_for(path.now, 1_000, 100 * MS).unwrap();
+            let time_us = path.window.wait_behind(path.now, 1_000).unwrap().expected_us;
             assert!(time_us.abs_diff(100 * MS) < 10 * MS, "{time_us} us for 1,000 requests");
         }
+    }
+
+    #[test]
+    fn overloaded_writes_fill_their_longer_target() {
+        let mut path = Path::new(100, 0);
+        path.window.slack_us = WRITE_SLACK_US;
+        path.offer(20, 5_000);
+        let (served, latency_us) = path.offer(20, 2_000);
+        assert!(served >= 19_000 && latency_us.abs_diff(WRITE_SLACK_US) < 10 * MS, "{served} after {latency_us} us");
     }
 
     #[test]
@@ -284,7 +329,7 @@ mod tests {
         path.offer(20, 1_000);
         assert!(path.window.limit().is_some());
         path.offer(1, 200);
-        assert_eq!((path.window.limit(), path.window.time_for(path.now, 1, 0)), (None, None));
+        assert_eq!((path.window.limit(), path.window.wait_behind(path.now, 1)), (None, None));
     }
 
     #[test]

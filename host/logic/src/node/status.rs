@@ -6,7 +6,7 @@ use super::subsystems::hints::NeedsSync;
 use super::subsystems::scrub::{DiskFault, ScrubStats};
 use super::subsystems::tombstone_gc::GcProgress;
 use super::{Node, OpKind, Waiter};
-use crate::admission::Overload;
+use crate::admission::{Backlog, Overload};
 use crate::model::id::{Key, NodeId};
 use crate::model::time::{Hlc, MonoUs, Now};
 use crate::model::version::Version;
@@ -21,6 +21,17 @@ impl Node {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.admission.waiting()
+    }
+
+    /// The flows whose requests have to wait at the time `now`.
+    pub fn backlogs(&self, now: MonoUs) -> impl Iterator<Item = Backlog> {
+        self.admission.backlogs(now)
+    }
+
+    /// Counts the requests that the server has refused because of `backlog`.
+    pub fn note_refused(&mut self, backlog: &Backlog, requests: u64) {
+        self.stats.shed += requests;
+        self.admission.note_refused(backlog, requests);
     }
 
     /// Where this node has refused the most requests since the last call, if it has refused any.

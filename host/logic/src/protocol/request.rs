@@ -3,6 +3,7 @@
 use crate::cluster::State;
 use crate::model::context::Context;
 use crate::model::id::{Dot, NodeId, PartitionId};
+use crate::model::limits::Limits;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Durability, ResolverHash};
@@ -121,6 +122,11 @@ pub struct Request {
 }
 
 impl Request {
+    /// The time that the request may take, in microseconds.
+    pub(crate) fn allowed_us(&self, limits: &Limits) -> u64 {
+        self.deadline_ms.unwrap_or(limits.deadline_default_ms).min(limits.deadline_max_ms) * 1_000
+    }
+
     /// A request with the default options.
     #[must_use]
     pub const fn new(operation: Operation) -> Self {

@@ -227,6 +227,7 @@ impl BootedNode {
             lifecycle: Arc::clone(&handle.lifecycle),
             buffer_budget: Arc::clone(&handle.buffer_budget),
             calls: queues.calls,
+            backlogs: Arc::clone(&handle.backlogs),
             operators: queues.operators,
             events: event_queue,
             states: self.log.watch(),

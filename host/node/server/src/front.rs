@@ -142,6 +142,7 @@ impl ClientServers {
             tokens: Arc::new(Tokens::new(key)),
             security: Arc::clone(security),
             calls,
+            backlogs: Arc::default(),
             operators,
             lifecycle: Arc::clone(lifecycle),
         };

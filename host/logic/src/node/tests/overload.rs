@@ -14,6 +14,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::page::{Listing, Show, Span};
 use crate::protocol::request::{CallPart, Request};
 use crate::testing::{FIRST, done, formed, key};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 const MIB: usize = 1 << 20;
@@ -104,6 +105,31 @@ fn a_call_waits_as_a_whole_and_keeps_its_grant_until_it_is_closed() {
     assert_eq!(solo.feed(Input::Closed(Ticket(0))), [Effect::Opened(Ticket(9))]);
     (1..=9).for_each(|ticket| drop(solo.feed(Input::Closed(Ticket(ticket)))));
     assert_eq!(solo.node.load().reserved_bytes, 0);
+}
+
+#[test]
+fn a_backlog_refuses_only_first_attempts_of_its_flow_that_would_wait_too_long() {
+    let mut solo = node(Limits { operations_max: 4, ..Limits::default() });
+    let limits = solo.node.view.limits.clone();
+    let mut running: VecDeque<_> = (0..4).map(|ticket| submit(&mut solo, ticket, put("v"))).collect();
+    for ticket in 4..8 {
+        submit(&mut solo, ticket, put_of(key(&ticket.to_string()), 1));
+    }
+    // One put ends every 50 ms, and four wait.
+    for ticket in 8..12 {
+        solo.after(50);
+        let begun = running.pop_front().unwrap();
+        running.push_back(acknowledge(&mut solo, &begun));
+        submit(&mut solo, ticket, put_of(key(&ticket.to_string()), 1));
+    }
+    let [backlog] = solo.node.backlogs(solo.node.view.step_us).collect::<Vec<_>>()[..] else {
+        panic!("one flow waits")
+    };
+    let hasty = |request| Request { deadline_ms: Some(100), ..request };
+    let requests = [hasty(put("w")), put("w"), hasty(get()), Request { retried: true, ..hasty(put("w")) }];
+    assert_eq!(requests.map(|request| backlog.refuses(&request, &limits)), [true, false, false, false]);
+    solo.node.note_refused(&backlog, 3);
+    assert_eq!((solo.node.stats().shed, solo.node.take_overload().is_some()), (3, true));
 }
 
 #[test]

@@ -18,6 +18,7 @@ use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::net::{BufferBudget, Reservation, Unread};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
+use crate::service::backlogs::Backlogs;
 use crate::service::call::{Call, OpenCall, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::status::SpeedMonitor;
 use crate::service::view::{ChangeView, NodeView, VIEW_PERIOD};
@@ -102,6 +103,7 @@ pub struct EventLoopParts {
     pub buffer_budget: Arc<BufferBudget>,
     /// Client requests from the gRPC and HTTP handlers.
     pub calls: mpsc::Receiver<Call>,
+    pub backlogs: Arc<Backlogs>,
     /// Operator requests to start a repair or a scrub.
     pub operators: mpsc::Receiver<OperatorCall>,
     /// Events from the disk threads and the peer streams.
@@ -225,6 +227,7 @@ impl EventLoop {
         loop {
             self.report_unwritten();
             self.flush();
+            self.parts.backlogs.update(&mut self.parts.node, || self.parts.links.clock.mono_us());
             if let Some(ended) = self.exit.take() {
                 return ended;
             }

@@ -2,7 +2,7 @@
 //! connections together could still exhaust the memory.
 
 use mks_format::fault::{Fault, Reason};
-use mks_logic::admission::{BYTES_PER_COST, SMALL_BYTES, Started, Window};
+use mks_logic::admission::{BYTES_PER_COST, SMALL_BYTES, Started, WRITE_SLACK_US, Window};
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::MonoUs;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl BufferBudget {
             unread: Default::default(),
             waiters: Mutex::new(()),
             uploads: Mutex::new(()),
-            window: parking_lot::Mutex::new(Window::new(Limits::default().window_min)),
+            window: parking_lot::Mutex::new(Window::new(Limits::default().window_min, WRITE_SLACK_US)),
             created: Instant::now(),
             released: Notify::new(),
             waiting_bytes: AtomicUsize::new(0),

@@ -12,6 +12,7 @@ mod oversize;
 mod spare;
 mod call_limits;
 mod services;
+mod turns;
 mod serve;
 
 pub use budget::{BudgetShare, BufferBudget};

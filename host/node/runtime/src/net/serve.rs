@@ -8,6 +8,7 @@ use super::call_limits::{
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
+use super::turns::{CLIENT_TURN_BYTES, ReadInTurns};
 use super::unread::Unread;
 use super::upload::{CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
 use crate::net::{self, Admission, Rewound, Stopping};
@@ -169,9 +170,9 @@ impl Server {
             Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
-        let io = TokioIo::new(Rewound::new(head, CorkedStream::new(stream), move |bytes: &mut [u8]| {
-            authorities.pass(bytes)
-        }));
+        let turn_bytes = if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES };
+        let stream = ReadInTurns::new(CorkedStream::new(stream), turn_bytes);
+        let io = TokioIo::new(Rewound::new(head, stream, move |bytes: &mut [u8]| authorities.pass(bytes)));
         let connection = protocol(port).serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {

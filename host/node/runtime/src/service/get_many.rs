@@ -35,12 +35,11 @@ pub async fn get_many(
     timeout: Option<Duration>,
 ) -> Result<GetManyResponse, Fault> {
     let begun = Instant::now();
+    // A call that is refused must cost little, so its other keys are checked only in its turn.
+    let first = check(handle, caller, |checker| checker.within(timeout).first_of_many(&request))?;
+    let _turn = handle.open(&first, request.keys.len(), None).await?;
     let gets = check(handle, caller, |checker| checker.within(timeout).get_many(request))?;
-    let mut session = gets.first().and_then(|get| session_at_home(&handle.state.load(), handle.node, get));
-    let _turn = match gets.first() {
-        Some(first) => handle.open(first, gets.len(), None).await?,
-        None => None,
-    };
+    let mut session = session_at_home(&handle.state.load(), handle.node, &first);
     let read = async |mut get: Request| {
         get.part = CallPart::Continues;
         let allowed_ms = get.deadline_ms.unwrap_or(handle.limits.deadline_default_ms);

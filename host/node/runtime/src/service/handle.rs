@@ -4,6 +4,7 @@ use crate::net::BufferBudget;
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Tracer};
 use crate::security::Security;
+use crate::service::backlogs::Backlogs;
 use crate::service::call::{Call, OpenCall, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::history::History;
 use crate::service::pace::StreamLimits;
@@ -120,6 +121,7 @@ pub struct Handle {
     pub security: Arc<Security>,
     /// The queue of client requests to the event loop. While it is full, requests fail as busy.
     pub calls: mpsc::Sender<Call>,
+    pub backlogs: Arc<Backlogs>,
     /// The queue of operator requests to the event loop.
     pub operators: mpsc::Sender<OperatorCall>,
     /// The progress of the node's startup and shutdown.

@@ -2,6 +2,7 @@
 
 pub mod pace;
 pub mod disclosure;
+pub mod backlogs;
 pub mod call;
 pub mod view;
 pub mod usage;

@@ -34,7 +34,7 @@ use mks_runtime::net::BufferBudget;
 use mks_runtime::observe::metrics::Metrics;
 use mks_runtime::security::Security;
 use mks_runtime::security::settings::Settings;
-use mks_runtime::service::call::{Call, OperatorCall, RepairCall, ScrubCall};
+use mks_runtime::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use mks_runtime::service::handle::{Handle, Site};
 use mks_runtime::service::pace::StreamLimits;
 use mks_runtime::service::view::{NodeView, PeerView, ScrubView};
@@ -180,6 +180,7 @@ impl FakeNode {
             tokens: Arc::new(Tokens::new(&CLUSTER_KEY.into())),
             security: security(Settings::default()),
             calls,
+            backlogs: Arc::default(),
             operators,
             lifecycle: Arc::default(),
         };
@@ -285,6 +286,10 @@ fn builtin(name: &str, byte: u8, role: Role) -> (String, ResolverHash, Role) {
 
 async fn run(mut call_queue: mpsc::Receiver<Call>, event_loop: Arc<Mutex<FakeEventLoop>>) {
     while let Some(call) = call_queue.recv().await {
+        // Without an answer, a call goes on without a turn.
+        if matches!(call.waiter, Waiter::Opening(_)) {
+            continue;
+        }
         let mut event_loop = event_loop.lock().unwrap();
         event_loop.seen.push(call.request.clone());
         if first_key(&call.request).is_some_and(|key| key.partition_key.starts_with(HELD)) {

@@ -17,8 +17,7 @@ macro_rules! usage {
 impl Node {
     /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
     pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) {
-        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
-        let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
+        let client = (waiter, step.now.mono_us + request.allowed_us(&self.view.limits));
         let checked = self.check_now(waiter, &mut request);
         if let Err(error) = checked.and_then(|()| self.admit_request(step, client, request)) {
             self.reply(step, waiter, Err(error));
@@ -84,7 +83,7 @@ impl Node {
     }
 
     /// How many operations a request runs at once. An item of a batch takes two if it reads its key before it writes.
-    fn operations_of(&self, request: &Request) -> usize {
+    pub(super) fn operations_of(&self, request: &Request) -> usize {
         let Operation::Batch { items } = &request.operation else { return 1 };
         items.len() + items.iter().filter(|item| request.retried || self.is_crdt(&item.key)).count()
     }

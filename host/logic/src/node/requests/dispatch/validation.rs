@@ -156,6 +156,8 @@ impl Node {
         // The keyspace may have been altered, dropped or closed meanwhile.
         let started = self.check_request(&request).and_then(|()| match &request.operation {
             Operation::Batch { items } => {
+                // So far, the batch has counted as one operation.
+                self.check_capacity(self.operations_of(&request))?;
                 self.start_batch(step, (waiter, deadline), &request, items, verdicts);
                 Ok(())
             }

@@ -146,23 +146,29 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Rejects all keys if one of them is invalid or not permitted.
     pub fn get_many(self, request: v1::GetManyRequest) -> Result<Vec<Request>, Fault> {
-        let count = request.keys.len();
-        let max = self.limits.batch_items_max;
-        if count == 0 {
-            return Err(Fault::invalid("the request has no keys; send at least one"));
-        }
+        let get = |(position, key)| self.one_of_many(position, key, request.options.clone());
+        let gets = request.keys.into_iter().enumerate().map(get).collect::<Result<Vec<_>, _>>()?;
+        self.start_all(&gets)?;
+        Ok(gets)
+    }
+
+    /// Validates the number of keys of a get of many, and its first key. That counts for no rate limit.
+    ///
+    /// # Errors
+    /// If there are no keys or too many, or the first is invalid or not permitted.
+    pub fn first_of_many(self, request: &v1::GetManyRequest) -> Result<Request, Fault> {
+        let (count, max) = (request.keys.len(), self.limits.batch_items_max);
         if count > max {
             let message = format!("the request has {count} keys, the limit is {max}; split it");
             return Err(Fault::new(Reason::TooLarge, message));
         }
-        let get = |(position, key)| {
-            let get = v1::GetRequest { key: Some(key), options: request.options.clone() };
-            let at_key = |fault: Fault| Fault { message: format!("key {position}: {}", fault.message), ..fault };
-            Self { is_preview: true, ..self }.get(get).map_err(at_key)
-        };
-        let gets = request.keys.into_iter().enumerate().map(get).collect::<Result<Vec<_>, _>>()?;
-        self.start_all(&gets)?;
-        Ok(gets)
+        let first = request.keys.first().ok_or_else(|| Fault::invalid("the request has no keys; send at least one"))?;
+        self.one_of_many(0, first.clone(), request.options.clone())
+    }
+
+    fn one_of_many(self, position: usize, key: v1::Key, options: Option<v1::ReadOptions>) -> Result<Request, Fault> {
+        let at_key = |fault: Fault| Fault { message: format!("key {position}: {}", fault.message), ..fault };
+        Self { is_preview: true, ..self }.get(v1::GetRequest { key: Some(key), options }).map_err(at_key)
     }
 
     /// Validates and authorizes a query of a CRDT value.
