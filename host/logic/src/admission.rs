@@ -31,6 +31,10 @@ const WAITING_OVERHEAD_BYTES: usize = 4 << 10;
 const VALUE_BYTES_FIRST: usize = 8 << 10;
 /// Each read lowers the expected size by this fraction, unless it has found more.
 const VALUE_DECAY_DIVISOR: usize = 128;
+/// The latencies of a flow with a full window spread up to this many times its target.
+const USUAL_TARGETS_MAX: u64 = 3;
+/// Even beside a very slow flow, a read that takes longer than this may be waiting for a frozen owner.
+const USUAL_LATENCY_MAX_US: u64 = 250_000;
 
 /// The most memory that all work of a node may hold, if it is to take further work of the size `bytes`.
 ///
@@ -254,6 +258,14 @@ impl<W: Copy + Ord> Admission<W> {
         let flows = self.backlogged.iter().filter_map(|id| self.flows.get(id));
         let (_, number, waiter) = *flows.max_by_key(|flow| flow.waiting_bytes)?.queue.last()?;
         self.refuse((waiter, number))
+    }
+
+    /// While requests wait, the latency that their windows alone can explain. Zero otherwise.
+    ///
+    /// A read that is no later must not be hedged, or each read of an overloaded cluster would cost half as much again.
+    pub(crate) fn usual_latency_max_us(&self) -> u64 {
+        let targets = self.backlogged.iter().filter_map(|id| self.flows.get(id)).map(|flow| flow.window.target_us());
+        USUAL_LATENCY_MAX_US.min(USUAL_TARGETS_MAX * targets.max().unwrap_or(0))
     }
 
     pub(crate) fn backlogs(&self, now: MonoUs) -> impl Iterator<Item = Backlog> {

@@ -23,6 +23,10 @@ const BEST_RATE_WINDOW: Duration = Duration::from_millis(1_500);
 const WINDOW_MIN: Duration = Duration::from_secs(2);
 /// The nodes must serve normally this long after the end of a load.
 const RECOVERY: Duration = Duration::from_secs(2);
+/// The nodes are idle if each uses less than [`IDLE_CPU_TIME`] in this time, on average.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_CPU_TIME: Duration = Duration::from_millis(15);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(20);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// What a cluster can do for one kind without overload.
@@ -71,6 +75,7 @@ fn baseline(cluster: &Cluster, kind: Kind, options: &Options) -> Result<Baseline
     let (mut best_per_s, mut details) = (0.0_f64, Vec::new());
     for in_flight in kind.concurrencies() {
         let load = Load { kind, pace: Pace::Closed { in_flight }, deadline: LONG_DEADLINE, ramp: RAMP_MIN, window };
+        await_idle(cluster)?;
         let cpu_before = cluster.cpu_time();
         let counts = load.run(&cluster.addresses)?.counts;
         interrupt::check()?;
@@ -83,6 +88,20 @@ fn baseline(cluster: &Cluster, kind: Kind, options: &Options) -> Result<Baseline
     eprintln!("# {}: {latency:.1?} without load; {}", kind.name(), details.join("; "));
     ensure!(best_per_s > 0.0, "the closed loop got no answer in its window; raise --seconds or --cpu-percent");
     Ok(Baseline { best_per_s, short_deadline: short_deadline(latency) })
+}
+
+/// Waits until the nodes have done what an earlier load has left them, such as compactions and hints.
+fn await_idle(cluster: &Cluster) -> Result<()> {
+    let begun = Instant::now();
+    while begun.elapsed() < IDLE_WAIT_MAX {
+        let before = cluster.cpu_time();
+        thread::sleep(IDLE_INTERVAL);
+        interrupt::check()?;
+        if cluster.cpu_time().saturating_sub(before) < IDLE_CPU_TIME {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// The median latency of requests that are sent one at a time.
@@ -112,6 +131,7 @@ fn overload(
         Deadline::Short => baseline.short_deadline,
         Deadline::Fixed(deadline) => deadline,
     };
+    await_idle(cluster)?;
     let window = options.seconds.map_or(deadline.clamp(WINDOW_MIN, LONG_DEADLINE), Duration::from_secs_f64);
     let pace = Pace::Open { per_second: factor * baseline.best_per_s };
     let load = Load { kind, pace, deadline, ramp: (2 * deadline).clamp(RAMP_MIN, RAMP_MAX), window };

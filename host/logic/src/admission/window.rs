@@ -179,11 +179,11 @@ impl Window {
         if now >= self.period_ends {
             self.period += 1;
             self.counted = [0, self.counted[0]];
-            self.period_ends = now + PERIOD_TARGETS * self.interval_us();
+            self.period_ends = now + PERIOD_TARGETS * self.target_us();
         }
         // Requests that take longer than the interval must not look as if one interval had been enough for them.
         let has_result = self.interval.cost > 0 || self.running == 0;
-        if has_result && now >= self.interval.began + self.interval_us() {
+        if has_result && now >= self.interval.began + self.target_us() {
             let ended = core::mem::replace(&mut self.interval, Interval { began: now, ..Interval::default() });
             self.measure_rate(now, &ended);
             self.adapt(now, &ended);
@@ -194,8 +194,9 @@ impl Window {
         2 * self.base_us.unwrap_or(0) + SLACK_US
     }
 
-    /// A flow without a limit must notice an overload soon. One with a limit must see whole groups of requests end.
-    fn interval_us(&self) -> u64 {
+    /// The current target latency, which is also the length of an interval. Without a limit it is short, so that an
+    /// overload is noticed soon.
+    pub(super) fn target_us(&self) -> u64 {
         self.slow_us().max(self.limited_target_us)
     }
 

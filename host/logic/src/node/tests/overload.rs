@@ -133,6 +133,19 @@ fn a_backlog_refuses_only_first_attempts_of_its_flow_that_would_wait_too_long() 
 }
 
 #[test]
+fn reads_are_hedged_later_while_requests_wait() {
+    for (waiting, hedges) in [(0, 1), (1, 0)] {
+        let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
+        (0..=waiting).for_each(|ticket| drop(submit(&mut solo, ticket, put_of(key("large"), MIB))));
+        submit(&mut solo, 9, get());
+        solo.after(solo.node.view.limits.hedge_after_ms);
+        assert_eq!(solo.node.stats().hedges, hedges);
+        solo.after(40);
+        assert_eq!(solo.node.stats().hedges, 1);
+    }
+}
+
+#[test]
 fn work_above_the_budget_starts_although_small_requests_never_cease() {
     let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
     submit(&mut solo, 1, get());
