@@ -8,7 +8,7 @@ use super::call_limits::{
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
-use super::turns::{CLIENT_TURN_BYTES, ReadInTurns};
+use super::turns::{CLIENT_TURN_BYTES, Turns};
 use super::unread::Unread;
 use super::upload::{CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
 use crate::net::{self, Admission, Rewound, Stopping};
@@ -170,28 +170,28 @@ impl Server {
             Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
-        let turn_bytes = if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES };
-        let stream = ReadInTurns::new(CorkedStream::new(stream), turn_bytes);
+        let turns = Turns::new(if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES });
+        let stream = turns.limit(CorkedStream::new(stream));
         let io = TokioIo::new(Rewound::new(head, stream, move |bytes: &mut [u8]| authorities.pass(bytes)));
         let connection = protocol(port).serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {
-            ended = &mut connection => ended,
+            ended = turns.drive(connection.as_mut()) => ended,
             () = stopping.wait() => {
                 connection.as_mut().graceful_shutdown();
-                connection.await
+                turns.drive(connection.as_mut()).await
             }
             () = served_connection.unread.stalled() => {
                 return net::closed_stalled(surface, &served_connection.connection);
             }
             () = served_connection.idle() => {
                 connection.as_mut().graceful_shutdown();
-                let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
+                let left = tokio::time::timeout(net::STOP_GRACE, turns.drive(connection.as_mut())).await;
                 match left {
                     Ok(ended) => ended,
                     // The connection was being closed as idle, but a call arrived just in time. Keep serving the
                     // connection.
-                    Err(_) if served_connection.is_used() => connection.await,
+                    Err(_) if served_connection.is_used() => turns.drive(connection.as_mut()).await,
                     // The client did not close its idle connection when asked to, so drop the connection.
                     Err(_) => return,
                 }
