@@ -8,7 +8,7 @@ mod demand;
 mod window;
 
 pub(crate) use demand::Demand;
-pub use demand::{BYTES_PER_COST, FIRST_GETS_MAX};
+pub use demand::{BYTES_PER_COST, FIRST_GETS_MAX, GETS_AT_ONCE_MAX};
 pub use turns::{Turn, Turns};
 pub use window::{Started, WRITE_SLACK_US, Window};
 
@@ -107,6 +107,7 @@ type RequestKey<W> = (W, u64);
 struct Grant {
     flow: FlowId,
     bytes: usize,
+    later_operations: usize,
     /// `None` for a request that counts in a window through its call, or on the node that has forwarded it.
     started: Option<Started>,
 }
@@ -139,6 +140,8 @@ pub(crate) struct Admission<W> {
     requests: u64,
     grants: BTreeMap<RequestKey<W>, Grant>,
     reserved_bytes: usize,
+    /// The operations that open calls may take.
+    later_operations: usize,
     /// The size of the answers that the server has not written to its clients yet.
     pub(crate) unwritten_bytes: usize,
     waiting: BTreeMap<RequestKey<W>, Box<Waiting<W>>>,
@@ -160,6 +163,7 @@ impl<W> Default for Admission<W> {
             requests: 0,
             grants: BTreeMap::new(),
             reserved_bytes: 0,
+            later_operations: 0,
             unwritten_bytes: 0,
             waiting: BTreeMap::new(),
             waiting_bytes: 0,
@@ -309,6 +313,7 @@ impl<W: Copy + Ord> Admission<W> {
     fn end_grant(&mut self, now: MonoUs, waiter: W, was_served: bool) -> Option<(Class, &mut Flow<W>)> {
         let (_, grant) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next()?;
         self.reserved_bytes -= grant.bytes;
+        self.later_operations -= grant.later_operations;
         let flow = self.flows.get_mut(&grant.flow)?;
         if let Some(started) = grant.started {
             flow.window.end(now, started, was_served);
@@ -350,7 +355,9 @@ impl<W: Copy + Ord> Admission<W> {
         let held = self.reserved_bytes.max(usage.bytes) + unwritten;
         let has_operations =
             usage.operations == 0 || usage.operations + demand.operations <= usage.limits.operations_max;
-        has_operations && fits(usage.limits, held, demand.bytes(value_bytes), is_admitted)
+        // The requests of open calls don't wait, so they must find their operations free.
+        let may_open = demand.later_operations == 0 || self.later_operations <= usage.limits.operations_max / 2;
+        has_operations && may_open && fits(usage.limits, held, demand.bytes(value_bytes), is_admitted)
     }
 
     /// `timing` is the current time and the deadline of a request that counts in its window.
@@ -359,8 +366,12 @@ impl<W: Copy + Ord> Admission<W> {
         let (bytes, cost) = (demand.bytes(flow.value_bytes), demand.cost(flow.value_bytes));
         let started = timing.map(|(now, deadline)| flow.window.start(now, cost, deadline));
         self.reserved_bytes += bytes;
+        self.later_operations += demand.later_operations;
         self.requests += 1;
-        self.grants.insert((waiter, self.requests), Grant { flow: demand.flow, bytes, started });
+        self.grants.insert(
+            (waiter, self.requests),
+            Grant { flow: demand.flow, bytes, later_operations: demand.later_operations, started },
+        );
     }
 
     /// Among the requests whose windows are open, the one whose keyspace has been served least. If there is no room for

@@ -15,6 +15,8 @@ const ROWS_PER_COST: u32 = 16;
 const CHANGES_COST: u64 = 4;
 /// A call begins with at most this many of its gets, because the size of their values is not known yet.
 pub const FIRST_GETS_MAX: usize = 16;
+/// A call runs at most this many of its gets at once.
+pub const GETS_AT_ONCE_MAX: usize = 128;
 
 /// Requests that take similar paths through a node, and so have similar latencies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,6 +53,8 @@ pub(crate) struct Demand {
     page_bytes: usize,
     /// How many values it may find at once, if it reads keys.
     values: usize,
+    /// For the opening of a call: the operations that its requests will take later.
+    pub(super) later_operations: usize,
 }
 
 impl Demand {
@@ -77,7 +81,10 @@ impl Demand {
         let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
         let flow = FlowId { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole };
         let (cost, operations, own_bytes) = (cost * requests as u64, operations * requests, own_bytes * requests);
-        Self { flow, cost, operations, own_bytes, page_bytes, values: FIRST_GETS_MAX.min(requests) }
+        let opens = matches!(request.part, CallPart::Opens { .. });
+        let (values, later_operations) =
+            (FIRST_GETS_MAX.min(requests), if opens { GETS_AT_ONCE_MAX.min(requests) } else { 0 });
+        Self { flow, cost, operations, own_bytes, page_bytes, values, later_operations }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.

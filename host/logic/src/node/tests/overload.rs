@@ -146,6 +146,15 @@ fn reads_are_hedged_later_while_requests_wait() {
 }
 
 #[test]
+fn open_calls_are_promised_only_half_of_the_operations() {
+    let mut solo = node(Limits { operations_max: 1_000, ..Limits::default() });
+    let open = Request { part: CallPart::Opens { requests: 200 }, ..get() };
+    assert_eq!((0..6).flat_map(|ticket| submit(&mut solo, ticket, open.clone())).count(), 4);
+    assert_eq!(jobs(&submit(&mut solo, 6, get())), 1);
+    assert_eq!(solo.feed(Input::Closed(Ticket(0))), [Effect::Opened(Ticket(4))]);
+}
+
+#[test]
 fn work_above_the_budget_starts_although_small_requests_never_cease() {
     let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
     submit(&mut solo, 1, get());

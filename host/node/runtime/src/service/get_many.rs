@@ -10,7 +10,7 @@ use crate::service::handle::Handle;
 use futures_util::future::join_all;
 use mks_format::fault::Fault;
 use mks_format::token::session_at_home;
-use mks_logic::admission::FIRST_GETS_MAX;
+use mks_logic::admission::{FIRST_GETS_MAX, GETS_AT_ONCE_MAX};
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::request::{CallPart, Request};
 use mks_proto::v1::{GetManyRequest, GetManyResponse};
@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 /// The size limit of all results together. It keeps a response below the 4 MiB that gRPC libraries accept by default.
 const RESULTS_BYTES_MAX: usize = 3 << 20;
-const WAVE_MAX: usize = 128;
 
 /// Reads the keys in order, until all are read or the response is full. `timeout` is the transport's limit for the
 /// call.
@@ -70,7 +69,7 @@ pub async fn get_many(
             results.push(result);
         }
         let mean_bytes = bytes.div_ceil(results.len()).max(1);
-        wave = (RESULTS_BYTES_MAX.saturating_sub(bytes) / mean_bytes).min(WAVE_MAX);
+        wave = (RESULTS_BYTES_MAX.saturating_sub(bytes) / mean_bytes).min(GETS_AT_ONCE_MAX);
         if wave == 0 {
             break;
         }
