@@ -3,7 +3,6 @@
 
 use mks_format::fault::{Fault, Reason};
 use mks_logic::admission::{BYTES_PER_COST, SMALL_BYTES, Started, WRITE_SLACK_US, Window};
-use mks_logic::model::limits::Limits;
 use mks_logic::model::time::MonoUs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,6 +12,8 @@ use tokio::time::{Instant, timeout};
 
 /// How often the first waiting upload looks whether running ones have stopped counting against the window.
 const WINDOW_CHECK_PERIOD: Duration = Duration::from_millis(50);
+/// The smallest window holds two uploads of this cost, so the next one is read while the node serves the one before.
+const UPLOAD_COST_MAX: u64 = 16;
 
 /// Limits the buffer memory of all client connections together. There are three pools, each with the same limit: partly
 /// received requests, unread scan and watch results, and all other unread responses.
@@ -49,7 +50,7 @@ impl BufferBudget {
             unread: Default::default(),
             waiters: Mutex::new(()),
             uploads: Mutex::new(()),
-            window: parking_lot::Mutex::new(Window::new(Limits::default().window_min, WRITE_SLACK_US)),
+            window: parking_lot::Mutex::new(Window::new(2 * UPLOAD_COST_MAX, WRITE_SLACK_US)),
             created: Instant::now(),
             released: Notify::new(),
             waiting_bytes: AtomicUsize::new(0),
@@ -115,7 +116,7 @@ impl BudgetShare {
             return None;
         }
         budget.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let cost = bytes.div_ceil(BYTES_PER_COST) as u64;
+        let cost = UPLOAD_COST_MAX.min(bytes.div_ceil(BYTES_PER_COST) as u64);
         let started = deadline.map(|deadline| window.start(now, cost, budget.micros(deadline)));
         Some(Self { budget: Arc::clone(budget), bytes, started })
     }
