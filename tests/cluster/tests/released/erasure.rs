@@ -6,6 +6,7 @@ use super::answers;
 use super::archive::{archives, clock_at, close, closed_ms, start_unpacked, unpacked};
 use super::make::{agreed, commands, hints, start};
 use super::{CASES, Case, PLAIN_FJALL, assert_answers, assert_delivered, stored_record};
+use crate::inspectors::wait_latest_level;
 use crate::security::succeeds;
 use mks_logic::model::record::{FORMAT_ERASURE, Record};
 use mks_logic::model::time::Hlc;
@@ -104,6 +105,8 @@ async fn erased_values_of_a_release_stay_erased_and_its_puts_count_once() {
         start_unpacked(&mut cluster, &[&clock]);
         assert_delivered(&cluster, &CASE, hints).await;
         let printed = |commands: &str| through(&cluster, AWAY, commands);
+        // A write that meets the epoch in which the level rises gets a new timestamp.
+        wait_latest_level(&cluster).await;
         // Without its receipt, the retry would add a sibling.
         printed(&format!("{PUT} --retried"));
         CASE.ids().for_each(|id| assert_answers(cluster.node(id), &answers, &archive));
