@@ -45,7 +45,7 @@ pub(crate) const fn bytes_max(limits: &Limits, bytes: usize, is_admitted: bool) 
 
 /// Whether `bytes` more fit beside the memory that is `held`.
 ///
-/// No work needs more than half of the budget to be free. Small work may pass it, so a node is never certain to hold nothing.
+/// No work needs more than half of the budget to be free. Small work may pass it, so a node may never hold nothing.
 pub(crate) fn fits(limits: &Limits, held: usize, bytes: usize, is_admitted: bool) -> bool {
     held + bytes.min(limits.operations_bytes_max / 2) <= bytes_max(limits, bytes, is_admitted)
 }
@@ -66,7 +66,7 @@ pub struct Overload {
     pub busiest: Option<Key>,
 }
 
-/// A flow whose requests wait. With a copy, the server refuses requests before it has paid for passing them to the node.
+/// A flow whose requests wait. With a copy, the server refuses requests without passing them to the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backlog {
     flow: FlowId,

@@ -137,8 +137,8 @@ impl WorkingCopy {
     /// A copy of the write itself counts too. A repair may have brought it here first, and replaced an acknowledged
     /// write with the same timestamp. Only writes that can't tie like this, or must keep their timestamp, pass it.
     ///
-    /// Under erasing deletes, an earlier copy of such a write may have left a marker or a merged value with its timestamp.
-    /// But another write can have that timestamp too. So only a write that is certainly repeated may equal it.
+    /// Under erasing deletes, an earlier copy of such a write may have left a marker or a merged value with its
+    /// timestamp. But another write can have that timestamp too. So only a certainly repeated write may equal it.
     fn later_than(&self, write: &Write, erases: bool) -> Option<Hlc> {
         let version = &write.version;
         let carries_cutoff = version.lineage.cutoff > Hlc::ZERO;

@@ -63,8 +63,8 @@ pub struct WatchPlan {
 /// Starts a watch.
 ///
 /// # Errors
-/// [`Reason::Busy`] if the node is overloaded, or its clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
-/// closed. The error of a filter that refuses its argument.
+/// [`Reason::Busy`] if the node is overloaded, or its clients would watch too many partitions.
+/// [`Reason::Restoring`] if the keyspace is closed. The error of a filter that refuses its argument.
 pub async fn start(
     handle: &Handle,
     reader: StreamClient,
@@ -140,7 +140,8 @@ struct Watch {
     /// When the watch started. `subscription` measures all times from this instant.
     began: Instant,
     running: FuturesUnordered<BoxFuture<'static, PollResult>>,
-    /// Covers the polls until the watch has its first changes or has caught up, for [`RESERVED_FOR`] at most. Each later one waits for its own turn.
+    /// Covers the polls until the watch has its first changes or has caught up, for [`RESERVED_FOR`] at most. Each
+    /// later one waits for its own turn.
     turn: Option<OpenCall>,
     unread: Arc<Unread>,
 }
