@@ -209,7 +209,7 @@ impl Sifted {
             versions.clear();
         } else if !versions.iter().any(may_be_purged) {
             return None;
-        } else if state.complete_owners(partition, key.keyspace).all(|owner| owner == me) {
+        } else if state.whole_owners(partition, key.keyspace).all(|owner| owner == me) {
             self.unchecked += 1;
             return None;
         } else {

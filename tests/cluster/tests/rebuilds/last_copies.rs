@@ -128,6 +128,33 @@ async fn records_below_the_gc_watermark_return_if_the_last_complete_owner_is_los
     assert_all_keys_return_in_doubt(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_survivor_takes_the_records_below_the_gc_watermark_from_a_whole_one() {
+    let mut cluster = below_the_watermark().await;
+    cluster.nodes().for_each(Node::start);
+    cluster.nodes().for_each(Node::wait_ready);
+    assert_eq!(
+        mks_slow(&["--addr", &cluster.addresses(), "keyspace", "alter", "default", "--w", "3", "--wait"]).status,
+        0
+    );
+    cluster.nodes().for_each(|node| assert!(node.terminate().success()));
+    ["store/live/floor", "vote"]
+        .iter()
+        .for_each(|file| fs::remove_file(cluster.node(2).data_dir().join(file)).unwrap());
+    let config = cluster.node(2).config_path().display().to_string();
+    assert_eq!(mks_slow(&["storage", "rebuild", "--lost-majority", "--config", &config]).status, 0);
+    cluster.nodes().take(2).for_each(Node::start);
+    let address = cluster.node(1).client_address().to_string();
+    let plan = || mks_at(&address, &["recover", "--plan"]).text();
+    cluster.eventually("both nodes are survivors", async |_| plan().contains("Survivors: nodes 1, 2")).await;
+    assert!(plan().contains("no acknowledged write") && !plan().contains("DATA_LOST"), "{}", plan());
+    let recovered = mks_slow(&["--addr", &address, "recover", "--yes"]);
+    assert_eq!(recovered.status, 0, "{recovered:?}");
+    wait_complete(&cluster, 2).await;
+    assert_eq!(held(&cluster.node(2).client()).await, KEYS);
+    assert!(!mks_at(&address, &["doctor"]).text().contains("DATA_LOST"));
+}
+
 /// Removes the files of a single node that end in `lost`, and gets its records back.
 async fn a_single_node_recovers(adapter: &str, lost: &str) {
     let mut cluster = Cluster::with(&[adapter]);

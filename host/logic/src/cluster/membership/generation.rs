@@ -19,8 +19,8 @@ pub struct Generation {
     pub began: Epoch,
     /// The members that recoveries have given up.
     pub lost: BTreeSet<NodeId>,
-    /// The partitions whose owners are in doubt only because they have not merged their copies yet, each with the
-    /// survivors that had a copy.
+    /// The partitions whose owners have not merged their copies yet, each with the survivors that had a whole copy.
+    /// The recovery has recorded what these partitions have lost.
     pub merging: BTreeMap<PartitionId, BTreeSet<NodeId>>,
     /// The N, R and W to which keyspaces return when there are enough members.
     pub copies: BTreeMap<KeyspaceId, Copies>,
@@ -57,8 +57,8 @@ impl State {
         self.unmerged(partition).any(|node| self.has_living(node) && !then.has_living(node))
     }
 
-    /// The survivors whose copy of `partition` may still be the only one.
-    pub(super) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
+    /// The survivors whose copy of `partition` may still be the only whole one.
+    pub(crate) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
         self.generation.merging.get(&partition).into_iter().flatten().copied()
     }
 

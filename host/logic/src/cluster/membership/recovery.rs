@@ -3,15 +3,15 @@
 //! No log commits this entry. One survivor applies it to the latest state that any of them has, and the result is the
 //! first state of a new log. `docs/design/recovery.md` explains why they keep every write that they had.
 
+mod toll;
 pub(in crate::cluster) mod survey;
 
 use super::generation::Generation;
 use super::guards::rebuilds::Rebuild;
 use super::regions::Region;
-use super::tables::Tables;
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::cluster::{Applied, Change, MemberState, RECOVERY_LEVEL, Refusal, State};
-use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Epoch, Incarnation, NodeId, PartitionId};
 use crate::model::time::Hlc;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -60,6 +60,7 @@ impl State {
         next.epoch = next.generation.began;
         next.lower_copies(self);
         next.put_changed_partitions_in_doubt(self);
+        next.record_toll_of_recovery(self);
         *self = next;
         Ok(Applied::Done)
     }
@@ -151,7 +152,7 @@ impl State {
         row
     }
 
-    /// Gives each keyspace as many copies as the survivors can hold, and records what it has lost since `before`.
+    /// Gives each keyspace as many copies as the survivors can hold.
     fn lower_copies(&mut self, before: &Self) {
         self.wanted.clear();
         let is_taken_back = before.change.as_ref().is_some_and(Change::is_taken_back);
@@ -161,19 +162,7 @@ impl State {
             self.generation.copies.entry(id).or_insert(goal);
             let fitted = self.fitted_copies(id, if then.n > now.n { then } else { now });
             self.keyspaces.entry(id).and_modify(|keyspace| keyspace.set_copies(fitted));
-            let is_lost = |one: &PartitionId| {
-                let is_complete = |owner: NodeId| self.has_living(owner) && !before.is_damaged(owner, *one);
-                let owners = before.owners_of(*one, id);
-                let has_complete_owner = owners.read.iter().chain(owners.old).copied().any(is_complete);
-                before.loses_partition(self, *one, id) || before.keeps_owner(self, *one, id) && !has_complete_owner
-            };
-            self.record_loss(id, &Vec::from_iter(before.partitions().filter(is_lost)), None);
         }
-    }
-
-    /// Whether `owner` is in doubt for another reason than the merge of an earlier recovery.
-    fn is_damaged(&self, owner: NodeId, partition: PartitionId) -> bool {
-        self.rebuilds.doubts(owner, partition) && !self.generation.merging.contains_key(&partition)
     }
 
     /// Lets the owners of each partition that has changed merge their copies, before they count in its quorums.
@@ -189,11 +178,8 @@ impl State {
             self.gc.unconfirm(partition, holders);
             if living.len() > 1 {
                 living.iter().for_each(|owner| _ = in_doubt.entry(*owner).or_default().insert(partition));
-                if !living.iter().any(|owner| before.is_damaged(*owner, partition)) {
-                    let mut sources = before.all_owners(partition, before.widest());
-                    sources.retain(|owner| self.has_living(*owner));
-                    self.generation.merging.entry(partition).or_insert_with(|| sources.into_iter().collect());
-                }
+                let sources = before.whole_survivors(self, partition);
+                self.generation.merging.entry(partition).or_insert(sources);
             }
         }
         for (node, mut waits) in in_doubt {
@@ -203,29 +189,5 @@ impl State {
             let (id, began, partitions) = (self.generation.log, self.epoch, waits.len() as u32);
             self.rebuilds.latest.insert(node, Rebuild { id, began, receipts_lost_ms, partitions, waits });
         }
-    }
-
-    /// The number of partitions of a keyspace in which the members that are lost in `then` were a write quorum,
-    /// or that a damaged survivor puts at risk.
-    #[must_use]
-    pub fn count_lost_quorums(&self, then: &Self, id: KeyspaceId) -> usize {
-        let Some(replication) = self.replication(id) else { return 0 };
-        let lost = |owners: &[NodeId]| owners.iter().filter(|owner| !then.has_living(**owner)).count();
-        let has_lost_quorum = |partition: &PartitionId| {
-            self.all_tables(*partition, replication).any(|tables| lost(tables.old) >= tables.now.w.into())
-                || self.loses_unmerged(then, *partition)
-                || then.merges_damaged_copy(*partition, id)
-        };
-        self.partitions().filter(has_lost_quorum).count()
-    }
-
-    /// Whether the first state of a recovery leads to a loss, because a damaged survivor takes part in the merge. No
-    /// owner is complete then, so nothing shows which of its records were deleted and purged.
-    #[must_use]
-    pub fn merges_damaged_copy(&self, partition: PartitionId, id: KeyspaceId) -> bool {
-        let is_short = |tables: Tables<'_>| {
-            tables.old.iter().any(|owner| self.is_damaged(*owner, partition)) && self.is_loss(tables, partition, &[])
-        };
-        self.replication(id).is_some_and(|replication| self.all_tables(partition, replication).any(is_short))
     }
 }

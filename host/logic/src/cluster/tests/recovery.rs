@@ -68,7 +68,7 @@ fn surviving_owners_keep_their_keyspaces_and_merge_them_without_a_loss() {
         survivors.retain(|owner| state.has_living(*owner));
         assert!(state.owners_of(partition, id).old.starts_with(&survivors));
         assert_eq!(state.losses.include((id, partition)), survivors.is_empty());
-        assert_eq!(state.complete_owners(partition, id).count(), 0);
+        assert!(state.owners_of(partition, id).old.iter().all(|owner| !state.is_complete(*owner, partition)));
     }
     let losses = state.losses.clone();
     for node in [2, 5].map(NodeId) {
@@ -106,6 +106,46 @@ fn the_plan_counts_each_partition_in_which_a_damaged_survivor_leads_to_a_loss() 
     }
     let lost = state.losses.open[&DEFAULT_ID].partitions.len();
     assert!(planned >= lost, "{planned} partitions were planned, and {lost} are lost");
+}
+
+/// The state after two of three nodes have recovered and merged, the second with a new store. `SECOND` has W = 3.
+fn merged_with_a_damaged_survivor(level: u32) -> State {
+    let mut state = State { level, ..formed() };
+    apply(&mut state, &[create("everywhere", 3, 1, 3)]);
+    state.put_in_doubt(NodeId(2), 99, &RebuildScope::Everything, 1);
+    let mut state = recovered(state, &[1, 2]);
+    state.put_in_doubt(NodeId(2), 99, &RebuildScope::Everything, 1);
+    let whole = if level == LEVEL { vec![NodeId(1)] } else { vec![] };
+    assert!(state.partitions().all(|one| Vec::from_iter(state.whole_owners(one, DEFAULT_ID)) == whole));
+    for node in [2, 1].map(NodeId) {
+        let change = RebuildChange::Fetched { node, id: 99, partitions: state.partitions().collect() };
+        apply(&mut state, &[Entry::Rebuild { change }]);
+    }
+    state
+}
+
+#[test]
+fn a_damaged_survivor_causes_a_loss_only_if_it_was_a_write_quorum_with_the_lost_members() {
+    let losses = merged_with_a_damaged_survivor(LEVEL).losses.open;
+    assert_eq!((Vec::from_iter(losses.keys()), &losses[&DEFAULT_ID].nodes), (vec![&DEFAULT_ID], &ids(&[2])));
+}
+
+#[test]
+fn a_damaged_survivor_that_may_run_an_earlier_release_always_causes_a_loss() {
+    assert!(merged_with_a_damaged_survivor(LOST_RECORDS_LEVEL - 1).losses.open.contains_key(&SECOND));
+}
+
+#[test]
+fn a_damaged_survivor_trusts_no_owner_that_only_gains_its_keyspace() {
+    let mut before = State { level: LEVEL, ..formed() };
+    apply(&mut before, &[create("narrow", 2, 1, 2)]);
+    before.put_in_doubt(NodeId(2), 99, &RebuildScope::Everything, 1);
+    let state = recovered(before.clone(), &[1, 2]);
+    for partition in before.partitions() {
+        let is_last_copy = !before.owners_of(partition, SECOND).old.contains(&NodeId(1));
+        assert_eq!(state.whole_owners(partition, SECOND).next().is_none(), is_last_copy);
+        assert_eq!(state.losses.include((SECOND, partition)), is_last_copy);
+    }
 }
 
 #[test]

@@ -143,9 +143,12 @@ impl State {
         self.has_living(owner) && !self.rebuilds.doubts(owner, partition)
     }
 
-    /// The complete owners of a partition in the keyspace `id`, in all regions.
-    pub fn complete_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
-        self.owners_of(partition, id).old.iter().copied().filter(move |owner| self.is_complete(*owner, partition))
+    /// The owners of a partition in the keyspace `id`, in all regions, that have each version below the GC watermark:
+    /// the complete ones, and the survivors with a whole copy.
+    pub fn whole_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
+        let is_whole_survivor = move |owner| self.has_living(owner) && self.unmerged(partition).any(|one| one == owner);
+        let owners = self.owners_of(partition, id).old.iter().copied();
+        owners.filter(move |owner| self.is_complete(*owner, partition) || is_whole_survivor(*owner))
     }
 
     /// Whether a write quorum of these tables may have forgotten a write.
@@ -271,9 +274,16 @@ impl State {
         };
         let widest = self.widest();
         let waits: BTreeSet<_> = self.partitions().filter(|p| is_lost(p) && self.holds(node, *p, widest)).collect();
+        // A damaged survivor reports its new store again after a recovery, which has already counted on nothing of it.
+        let has_nothing_to_lose = |partition: &PartitionId, whole: &BTreeSet<NodeId>| {
+            let was_in_doubt = last.as_ref().is_some_and(|last| last.waits.contains(partition));
+            self.level >= LOST_RECORDS_LEVEL && was_in_doubt && !whole.contains(&node)
+        };
+        self.generation
+            .merging
+            .retain(|partition, whole| !waits.contains(partition) || has_nothing_to_lose(partition, whole));
         let receipts_lost_ms = if is_partial { last.map_or(0, |last| last.receipts_lost_ms) } else { at_ms.max(1) };
         let rebuild = Rebuild { id, began: self.epoch, receipts_lost_ms, partitions: waits.len() as u32, waits };
-        self.generation.merging.retain(|partition, _| !rebuild.waits.contains(partition));
         self.rebuilds.latest.insert(node, rebuild);
         self.rebuilds.requested.remove(&node);
         self.rebuilds.turns.remove(&node);

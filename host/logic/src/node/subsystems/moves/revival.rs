@@ -1,8 +1,9 @@
 //! Decides the fate of the records that a rebuild has [withheld](crate::salvage::withheld) in a partition.
 //!
-//! They are discarded once this node has compared the partition with a complete owner. If the last complete owner is
-//! lost before that, they may be the last copies, and are merged back. Until one of these has happened in each
-//! keyspace, no other node may fetch the partition from this one: it would count as complete without them.
+//! They are discarded once this node has compared the partition with a
+//! [whole owner](crate::cluster::State::whole_owners). If the last one is lost before that, they may be the last
+//! copies, and are merged back. Until one of these has happened in each keyspace, no other node may fetch the
+//! partition from this one: it would count as complete without them.
 
 use super::{Incoming, JobPurpose, MoveNeighbors, Moves};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -36,23 +37,27 @@ struct Pass {
 }
 
 impl Incoming {
-    /// The keyspaces whose withheld records must be merged back now, and the complete owners that can decide the
+    /// The keyspaces whose withheld records must be merged back now, and the whole owners that can decide the
     /// others.
     pub(super) fn undecided(&self, view: &NodeView, partition: PartitionId) -> (BTreeSet<KeyspaceId>, Vec<NodeId>) {
         let (state, mut orphans, mut sources) = (&view.state, BTreeSet::new(), BTreeSet::new());
         let is_open = |(id, copies): &(KeyspaceId, u8)| {
             !self.revival.revived.contains(id) && state.holds(view.me, partition, *copies)
         };
-        if !state.rebuilds.doubts(view.me, partition) || self.revival.is_discarded {
+        let is_whole_survivor = |node: NodeId| state.unmerged(partition).any(|one| one == node);
+        if !state.rebuilds.doubts(view.me, partition) || self.revival.is_discarded || is_whole_survivor(view.me) {
             return (BTreeSet::new(), Vec::new());
         }
+        let has_decided = |owner: &NodeId| {
+            self.compared.get(owner).is_some_and(|was_complete| *was_complete || is_whole_survivor(*owner))
+        };
         for (id, _) in state.all_copies_max().filter(is_open) {
-            if state.owners_of(partition, id).old.iter().any(|owner| self.compared.get(owner) == Some(&true)) {
+            if state.owners_of(partition, id).old.iter().any(has_decided) {
                 continue;
             }
-            let complete = Vec::from_iter(state.complete_owners(partition, id));
-            orphans.extend(complete.is_empty().then_some(id));
-            sources.extend(complete);
+            let whole = Vec::from_iter(state.whole_owners(partition, id));
+            orphans.extend(whole.is_empty().then_some(id));
+            sources.extend(whole);
         }
         (orphans, Vec::from_iter(sources))
     }

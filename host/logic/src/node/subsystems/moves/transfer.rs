@@ -74,16 +74,16 @@ impl Moves {
             Some(one) if !self.is_dropping(partition, 0) => one,
             _ => return self.postpone(cx.view, now, partition, MoveDirection::In, None),
         };
-        let (orphans, complete) = one.undecided(cx.view, partition);
+        let (orphans, whole) = one.undecided(cx.view, partition);
         if !orphans.is_empty() {
             return self.revive(cx, partition, orphans);
         }
         let is_discarded = one.revival.is_discarded || !cx.view.state.rebuilds.doubts(cx.view.me, partition);
         let short = one.sources(cx.view, partition).into_iter().filter(|table| table.compared < table.needed);
         let mut missing: Vec<NodeId> = short.flat_map(|table| table.open).collect();
-        if !complete.is_empty() {
+        if !whole.is_empty() {
             // Other owners that fetch the partition wait for this.
-            missing = complete;
+            missing = whole;
         }
         if missing.is_empty() {
             if !is_discarded {

@@ -62,7 +62,7 @@ fn describe(before: &State, after: &State, id: KeyspaceId, keyspace: &Keyspace) 
         name: keyspace.name.clone(),
         lowered: Some(quorums(keyspace.copies())),
         restored: after.generation.copies.get(&id).copied().or_else(|| after.copies_wanted(id)).map(quorums),
-        lost_partitions: after.losses.open.get(&id).map_or(0, |loss| loss.partitions.len() as u32),
+        lost_partitions: before.count_lost_partitions(after, id) as u32,
         doubtful_partitions: before.count_lost_quorums(after, id) as u32,
     }
 }
@@ -70,12 +70,14 @@ fn describe(before: &State, after: &State, id: KeyspaceId, keyspace: &Keyspace) 
 /// What a recovery means beyond the keys that may be missing.
 fn notes(before: &State, after: &State) -> Vec<String> {
     let mut notes = Vec::new();
-    if after.keyspaces.keys().any(|id| after.partitions().any(|partition| after.merges_damaged_copy(partition, *id))) {
-        notes.push(
-            "A survivor has a damaged store, so deleted keys may return. Its keyspaces get DATA_LOST, and refuse \
-             quorum reads until you restore them or run `mks keyspace accept-loss`"
-                .to_owned(),
-        );
+    let damaged = before.keyspaces.iter().filter(|(id, _)| before.loses_by_damage(after, **id));
+    let damaged = Vec::from_iter(damaged.map(|(_, keyspace)| keyspace.name.as_str()));
+    if !damaged.is_empty() {
+        notes.push(format!(
+            "A survivor has a damaged store. These keyspaces get DATA_LOST, and refuse quorum reads until you restore \
+             them or run `mks keyspace accept-loss`: {}",
+            damaged.join(", ")
+        ));
     }
     let is_hit = |(id, keyspace): &(&KeyspaceId, &Keyspace)| {
         keyspace.is_linearizable() && before.count_lost_quorums(after, **id) > 0
