@@ -143,9 +143,13 @@ async fn a_rebuilt_survivor_follows_the_recovery_that_an_intact_one_begins() {
     let plan = || mks_at(&address, &["recover", "--plan"]).text();
     cluster.eventually("both nodes are survivors", async |_| plan().contains("Survivors: nodes 1, 2")).await;
     assert!(plan().contains("the latest writes and deletes in") && plan().contains("DATA_LOST"), "{}", plan());
+    let doctor = || mks_at(&address, &["doctor"]).text();
+    cluster.eventually("node 2 reports why it does not serve", async |_| doctor().contains("NOT_ADMITTED")).await;
+    assert!(!doctor().contains("n2 does not answer"), "{}", doctor());
     let recovered = mks_slow(&["--addr", &address, "recover", "--yes"]);
     assert_eq!(recovered.status, 0, "{recovered:?}");
     super::wait_complete(&cluster, 2).await;
+    assert!(doctor().contains("a damaged or empty disk (n2)"), "{}", doctor());
     assert_eq!(mks_at(&address, &["keyspace", "accept-loss", "default"]).status, 0);
     cluster
         .eventually("node 2 serves the key", async |cluster| cluster.node(2).client().get_text(KEY).await.is_ok())

@@ -1,16 +1,24 @@
 //! Diagnoses the cluster by merging the warnings of all nodes into one list.
 
+use super::nodes::says_is_down;
 use super::ready::not_ready;
 use super::{for_site, regions, speed, warnings};
 use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
-use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use futures_util::future::{join, join_all};
 use mks_format::warning::{Code, SHOW_LOG, Scope, Warning};
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::{DiagnoseResponse, Finding, NodeReport, Severity};
 use std::cmp::Reverse;
 use std::mem::take;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a diagnosis waits for a member that does not answer gossip. Most of those answer nothing.
+const SILENT_WAIT: Duration = Duration::from_millis(500);
+/// A node with one of these warnings runs, but takes no part in gossip yet.
+const STARTING: [Code; 4] = [Code::StoreOpening, Code::DigestsLoading, Code::PluginsLoading, Code::NotAdmitted];
 
 /// Builds this node's status report, which a cluster-wide diagnosis merges with the reports of the other nodes.
 pub async fn report(handle: &Handle) -> NodeReport {
@@ -35,19 +43,24 @@ pub async fn report(handle: &Handle) -> NodeReport {
     }
 }
 
-/// Fetches the reports of all members that are up, and merges their warnings with this node's.
+/// Fetches the reports of all members that are up or starting, and merges their warnings with this node's.
 pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     let state = handle.state.load_full();
     let view = handle.view.load_full();
     let me = handle.node.0;
     let mut nodes = vec![report(handle).await];
     let mut findings = Vec::new();
-    let mut answers = FuturesOrdered::new();
-    for peer in view.peers.iter().filter(|peer| peer.alive && state.has_living(peer.node)) {
-        let Some(member) = state.members.get(&peer.node) else { continue };
-        answers.push_back(async move { (peer.node, handle.reports.report(&member.addresses.peer).await) });
-    }
-    while let Some((node, answer)) = answers.next().await {
+    let members = |alive: bool| {
+        let peers =
+            view.peers.iter().filter(move |peer| peer.alive == alive).filter(|peer| state.has_living(peer.node));
+        peers.map(|peer| (peer.node, state.members[&peer.node].addresses.peer.as_str()))
+    };
+    let answers = join_all(members(true).map(async |(node, address)| (node, handle.reports.report(address).await)));
+    let starting = join_all(members(false).map(|(node, address)| report_if_starting(handle, node, address)));
+    let (answers, starting) = join(answers, starting).await;
+    let starting = Vec::from_iter(starting.into_iter().flatten());
+    let is_false_alarm = |warning: &Warning| starting.iter().any(|report| says_is_down(warning, NodeId(report.node)));
+    for (node, answer) in answers {
         match answer {
             Ok(report) if report.node == node.0 => nodes.push(report),
             Ok(other) => {
@@ -57,16 +70,24 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
             Err(reason) => add(&mut findings, me, for_site(handle, no_report(node, &reason))),
         }
     }
+    nodes.extend(starting.iter().cloned());
     nodes.sort_by_key(|report| report.node);
     for report in &mut nodes {
         let counts = |warning: &Warning| report.node == me || Code::scope_of(warning) == Scope::Node;
-        for warning in take(&mut report.warnings).into_iter().filter(counts) {
+        for warning in take(&mut report.warnings).into_iter().filter(counts).filter(|one| !is_false_alarm(one)) {
             add(&mut findings, report.node, warning);
         }
     }
     let urgency = |warning: &Warning| (warning.severity, is_outage(warning));
     findings.sort_by_key(|finding| Reverse(finding.warning.as_ref().map(urgency)));
     DiagnoseResponse { summary: summary(&state, &nodes, &findings), findings, nodes, node: me }
+}
+
+/// The report of a member that does not answer gossip only because it is starting, with just that warning.
+async fn report_if_starting(handle: &Handle, node: NodeId, address: &str) -> Option<NodeReport> {
+    let mut report = timeout(SILENT_WAIT, handle.reports.report(address)).await.ok()?.ok()?;
+    report.warnings.retain(|warning| STARTING.iter().any(|code| code.word() == warning.code));
+    (report.node == node.0 && !report.warnings.is_empty()).then_some(report)
 }
 
 fn is_outage(warning: &Warning) -> bool {

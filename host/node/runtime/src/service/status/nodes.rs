@@ -72,6 +72,11 @@ fn node_down_warning(handle: &Handle, state: &State, node: NodeId, new_id: Optio
     Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }
 }
 
+/// Whether this is the warning that `node` is down. Its `machine` does not tell, because a site may leave that out.
+pub(super) fn says_is_down(warning: &Warning, node: NodeId) -> bool {
+    warning.code == Code::NodeDown.word() && warning.text.starts_with(&format!("{node} "))
+}
+
 /// Says how to give up a member that is down, with a command that the cluster accepts. The text continues an "if".
 pub fn advice_if_lost(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
     let is_silent =
