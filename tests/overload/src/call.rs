@@ -1,5 +1,6 @@
 //! Makes one request with gRPC calls of its own, without retries, and checks that the answer is complete.
 
+use crate::etcd;
 use crate::kind::Request;
 use crate::meter::{Failure, Outcome};
 use mks_proto::v1::kv_client::KvClient;
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 
-pub(crate) type Client = KvClient<Channel>;
+pub(crate) type Client = Channel;
 
 /// A runtime on the calling thread. Dropping it closes all its connections.
 pub(crate) fn runtime() -> std::io::Result<Runtime> {
@@ -19,12 +20,16 @@ pub(crate) fn runtime() -> std::io::Result<Runtime> {
 /// A client with its own connection, which it opens at its first request.
 pub(crate) fn client(node: &SocketAddr) -> Client {
     let endpoint = Endpoint::from_shared(format!("http://{node}")).expect("a socket address is a valid authority");
-    KvClient::new(endpoint.connect_lazy()).max_decoding_message_size(32 << 20)
+    endpoint.connect_lazy()
+}
+
+pub(crate) fn kv(client: Client) -> KvClient<Channel> {
+    KvClient::new(client).max_decoding_message_size(32 << 20)
 }
 
 /// Makes the request, and cancels it at the time `expires`.
 pub(crate) async fn call(client: Client, request: Request, expires: Instant) -> Outcome {
-    let call = Call { client, expires }.run(request);
+    let call = Call { client: kv(client.clone()), expires }.run(client, request);
     tokio::time::timeout_at(expires.into(), call).await.unwrap_or(Err(Failure::Timeout))
 }
 
@@ -36,13 +41,14 @@ pub(crate) async fn timed(client: &Client, request: Request, deadline: Duration)
 }
 
 struct Call {
-    client: Client,
+    client: KvClient<Channel>,
     expires: Instant,
 }
 
 impl Call {
-    async fn run(mut self, request: Request) -> Outcome {
+    async fn run(mut self, channel: Client, request: Request) -> Outcome {
         match request {
+            Request::EtcdPut(put) => etcd::put(channel, until(self.expires, put)).await?,
             Request::Put(put) => drop(self.client.put(until(self.expires, put)).await?),
             Request::Get(get) => drop(self.client.get(until(self.expires, get)).await?),
             Request::Apply(apply) => drop(self.client.apply(until(self.expires, apply)).await?),

@@ -1,6 +1,8 @@
 //! Three node processes on loopback, and what the operating system and their logs tell about them.
 
 use crate::cpu_cap::CpuCap;
+use crate::etcd;
+use crate::kind::Kind;
 use crate::options::Options;
 use anyhow::{Context, Result, ensure};
 use std::fs;
@@ -47,8 +49,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the processes without a cap, and does not wait until they serve. Their logs begin with `name`.
-    pub(crate) fn start(options: &Options, name: &str) -> Result<Self> {
+    /// Starts the processes without a cap, and does not wait until they serve. Their logs are named after `kind`.
+    pub(crate) fn start(options: &Options, kind: Kind) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("mks-overload.").tempdir()?;
         let mks = fs::canonicalize(&options.mks).with_context(|| format!("can't find {}", options.mks.display()))?;
         let mut cluster = Self { nodes: Vec::new(), addresses: Vec::new(), mks, directory };
@@ -56,19 +58,34 @@ impl Cluster {
         let logs = options.logs.clone().unwrap_or_else(|| cluster.directory.path().into());
         fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
         for id in 1..=NODES {
-            cluster.start_node(id, options, logs.join(format!("{name}-{id}.log")))?;
+            cluster.start_node(id, options, kind, logs.join(format!("{}-{id}.log", kind.name())))?;
         }
         Ok(cluster)
     }
 
-    fn start_node(&mut self, id: u16, options: &Options, log: PathBuf) -> Result<()> {
+    fn start_node(&mut self, id: u16, options: &Options, kind: Kind, log: PathBuf) -> Result<()> {
         let address = |id, port| SocketAddr::from((Ipv4Addr::LOCALHOST, options.port_base + 10 * id + port));
-        let [client, peer, http] = [1, 2, 3].map(|port| address(id, port));
-        for port in [client, peer, http] {
+        let ports @ [client, peer, _] = [1, 2, 3].map(|port| address(id, port));
+        for port in ports {
             // The load must not reach a server that this benchmark has not started.
             TcpListener::bind(port).with_context(|| format!("{port} is not free; choose another --port-base"))?;
         }
-        let other = address(if id == 1 { 2 } else { 1 }, 2);
+        let mut command = match kind {
+            Kind::EtcdPuts => etcd::member(client, peer, &Vec::from_iter((1..=NODES).map(|id| address(id, 2)))),
+            _ => self.node_command(id, ports, address(if id == 1 { 2 } else { 1 }, 2))?,
+        };
+        let cgroup = format!("mks-overload-{}-{id}", std::process::id());
+        let cap = (options.cpu_percent > 0).then(|| CpuCap::create(&cgroup)).transpose()?;
+        let output = fs::File::options().create(true).append(true).open(&log)?;
+        command.current_dir(self.directory.path()).stdout(output.try_clone()?).stderr(output);
+        let process = command.spawn().with_context(|| format!("can't start {}", command.get_program().display()))?;
+        self.nodes.push(Node { id, process, log, cap });
+        self.addresses.push(client);
+        Ok(())
+    }
+
+    /// Writes the configuration of a node that joins `other`, and returns its command.
+    fn node_command(&self, id: u16, [client, peer, http]: [SocketAddr; 3], other: SocketAddr) -> Result<Command> {
         let memory = MEMORY_LIMIT_MIB << 20;
         let config = format!(
             "[node]\nid = {id}\ndata_dir = 'data-{id}'\nmemory_bytes_max = {memory}\n\
@@ -78,14 +95,9 @@ impl Cluster {
         );
         let file = self.directory.path().join(format!("{id}.toml"));
         fs::write(&file, config)?;
-        let cgroup = format!("mks-overload-{}-{id}", std::process::id());
-        let cap = (options.cpu_percent > 0).then(|| CpuCap::create(&cgroup)).transpose()?;
-        let output = fs::File::options().create(true).append(true).open(&log)?;
         let mut command = self.command();
-        command.arg("start").arg("--config").arg(file).stdout(output.try_clone()?).stderr(output);
-        self.nodes.push(Node { id, process: command.spawn()?, log, cap });
-        self.addresses.push(client);
-        Ok(())
+        command.arg("start").arg("--config").arg(file);
+        Ok(command)
     }
 
     /// `mks`, without the user's settings and credentials.

@@ -1,5 +1,6 @@
 //! The kinds of requests: what each one asks for, and the data that it needs.
 
+use crate::etcd;
 use bytes::Bytes;
 use clap::ValueEnum;
 use mks_proto::v1::{
@@ -40,12 +41,17 @@ pub(crate) enum Kind {
     Operations,
     LinearizableWrites,
     Watches,
+    /// Puts with a call for each. Only run on request
+    UnaryPuts,
+    /// The same puts to three members of etcd, which must be in PATH. Only run on request
+    EtcdPuts,
 }
 
 /// One request. A read of several keys also has the number of keys that a complete answer has.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
     Put(PutRequest),
+    EtcdPut(etcd::Put),
     Get(GetRequest),
     Apply(ApplyRequest),
     Batch(BatchRequest),
@@ -69,6 +75,16 @@ impl Kind {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 
+    /// Whether the kind only serves the comparison with etcd.
+    pub(crate) fn is_comparison(self) -> bool {
+        matches!(self, Self::UnaryPuts | Self::EtcdPuts)
+    }
+
+    pub(crate) fn writes(self) -> bool {
+        use Kind::{Batches, LargePuts, LinearizableWrites, Operations, Puts};
+        self.is_comparison() || matches!(self, Puts | LargePuts | Batches | Operations | LinearizableWrites)
+    }
+
     /// The flags of `mks keyspace create`.
     pub(crate) fn keyspace_flags(self) -> &'static [&'static str] {
         match self {
@@ -85,7 +101,7 @@ impl Kind {
 
     /// The numbers of requests in flight with which the closed loop looks for the best rate.
     pub(crate) fn concurrencies(self) -> [usize; 2] {
-        if self.is_pipelined() { [128, 1_024] } else { [6, 24] }
+        if self.is_pipelined() || self.is_comparison() { [128, 1_024] } else { [6, 24] }
     }
 
     /// The most requests in flight in the open loop. It bounds the memory of the generator.
@@ -99,7 +115,7 @@ impl Kind {
 
     fn data(self) -> Data {
         let (partition_keys, sort_keys, value_bytes) = match self {
-            Self::Puts | Self::Gets => (10_000, 1, 100),
+            Self::Puts | Self::Gets | Self::UnaryPuts | Self::EtcdPuts => (10_000, 1, 100),
             Self::Operations | Self::LinearizableWrites => (4_000, 1, 100),
             Self::LargePuts | Self::LargeGets => (32, 1, LARGE_BYTES),
             Self::Batches | Self::GetsOfMany => (4_000, 1, 1_024),
@@ -153,7 +169,10 @@ impl Kind {
         let many = number * KEYS_PER_CALL..(number + 1) * KEYS_PER_CALL;
         let key = self.key(number);
         match self {
-            Self::Puts | Self::LargePuts | Self::LinearizableWrites => put(key, self.value(number), write()),
+            Self::Puts | Self::UnaryPuts | Self::LargePuts | Self::LinearizableWrites => {
+                put(key, self.value(number), write())
+            }
+            Self::EtcdPuts => Request::EtcdPut(etcd::Put { key: key.partition_key, value: self.value(number) }),
             Self::Gets | Self::LargeGets => Request::Get(GetRequest { key: Some(key), options: read() }),
             Self::Operations => {
                 Request::Apply(ApplyRequest { key: Some(key), operation: "add 1".into(), options: write() })

@@ -7,6 +7,7 @@ mod kind;
 mod options;
 mod meter;
 mod call;
+mod etcd;
 mod pipeline;
 mod load;
 mod quiet;

@@ -14,7 +14,7 @@ pub(crate) const LONG_DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) struct Options {
     /// The binary `mks`
     pub(crate) mks: PathBuf,
-    /// The kinds of requests [default: all]
+    /// The kinds of requests [default: all but the last two]
     #[arg(long, value_enum, value_delimiter = ',')]
     pub(crate) kinds: Vec<Kind>,
     /// The offered rates, as multiples of the best rate
@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// `short` (250 ms, or four times the latency without load), `long` (5 s), or milliseconds
     #[arg(long, value_delimiter = ',', default_value = "short,long", value_parser = deadline)]
     pub(crate) deadlines: Vec<Deadline>,
-    /// The length of each measured window [default: 1.5 for the best rate; else the deadline, from 2 to 5]
+    /// The length of each measured window [default: 8 for writes. Reads: 1.5 for the best rate, else 2 to 5]
     #[arg(long, value_parser = positive)]
     pub(crate) seconds: Option<f64>,
     /// The share of one core that each node may use: 10 or more, or 0 for no cap

@@ -3,7 +3,7 @@
 //! A request becomes a message only when the connection can take it. So it carries the rest of its deadline, and a
 //! request that expires while flow control holds it back is never sent.
 
-use crate::call::Client;
+use crate::call::{self, Client};
 use crate::kind::{Kind, Request};
 use crate::meter::{Failure, Meter, Outcome};
 use mks_proto::v1::{SessionOperation, SessionRequest, SessionResult, session_operation, session_result};
@@ -72,17 +72,18 @@ impl Pipeline {
         }
     }
 
-    async fn keep_open(self, mut client: Client) {
+    async fn keep_open(self, client: Client) {
         loop {
-            let failure = self.receive(&mut client).await.err();
+            let failure = self.receive(client.clone()).await.err();
             self.0.lock().fail_sent(&failure.unwrap_or(Failure::Other("the node ended a pipelined stream".into())));
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn receive(&self, client: &mut Client) -> Outcome {
+    async fn receive(&self, client: Client) -> Outcome {
         let generation = self.0.lock().generation;
-        let mut responses = client.session(Outbound { pipeline: self.clone(), generation }).await?.into_inner();
+        let mut responses =
+            call::kv(client).session(Outbound { pipeline: self.clone(), generation }).await?.into_inner();
         while let Some(response) = responses.message().await? {
             self.0.lock().answer(response.results, Instant::now());
         }

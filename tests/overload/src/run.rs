@@ -20,6 +20,8 @@ const SHORT_DEADLINE_LATENCIES: u32 = 4;
 const RAMP_MIN: Duration = Duration::from_millis(500);
 const RAMP_MAX: Duration = Duration::from_secs(1);
 const BEST_RATE_WINDOW: Duration = Duration::from_millis(1_500);
+/// A window of writes must span several flushes and compactions. A shorter one has either none or little else.
+const WRITE_WINDOW: Duration = Duration::from_secs(8);
 const WINDOW_MIN: Duration = Duration::from_secs(2);
 /// The nodes must serve normally this long after the end of a load.
 const RECOVERY: Duration = Duration::from_secs(2);
@@ -43,7 +45,8 @@ pub(crate) fn all(options: &Options) -> Result<Vec<Row>> {
         println!("{HEADER}");
     }
     let mut rows = Vec::new();
-    for kind in if options.kinds.is_empty() { Kind::value_variants() } else { &options.kinds } {
+    let usual = Vec::from_iter(Kind::value_variants().iter().copied().filter(|kind| !kind.is_comparison()));
+    for kind in if options.kinds.is_empty() { &usual } else { &options.kinds } {
         rows.extend(runs_of(*kind, options).with_context(|| kind.name())?);
     }
     Ok(rows)
@@ -69,9 +72,13 @@ fn runs_of(kind: Kind, options: &Options) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
+fn window_of(kind: Kind, options: &Options, of_reads: Duration) -> Duration {
+    options.seconds.map_or(if kind.writes() { WRITE_WINDOW } else { of_reads }, Duration::from_secs_f64)
+}
+
 fn baseline(cluster: &Cluster, kind: Kind, options: &Options) -> Result<Baseline> {
     let latency = call::runtime()?.block_on(unloaded_latency(&cluster.addresses, kind))?;
-    let window = options.seconds.map_or(BEST_RATE_WINDOW, Duration::from_secs_f64);
+    let window = window_of(kind, options, BEST_RATE_WINDOW);
     let (mut best_per_s, mut details) = (0.0_f64, Vec::new());
     for in_flight in kind.concurrencies() {
         let load = Load { kind, pace: Pace::Closed { in_flight }, deadline: LONG_DEADLINE, ramp: RAMP_MIN, window };
@@ -132,7 +139,7 @@ fn overload(
         Deadline::Fixed(deadline) => deadline,
     };
     await_idle(cluster)?;
-    let window = options.seconds.map_or(deadline.clamp(WINDOW_MIN, LONG_DEADLINE), Duration::from_secs_f64);
+    let window = window_of(kind, options, deadline.clamp(WINDOW_MIN, LONG_DEADLINE));
     let pace = Pace::Open { per_second: factor * baseline.best_per_s };
     let load = Load { kind, pace, deadline, ramp: (2 * deadline).clamp(RAMP_MIN, RAMP_MAX), window };
     let (Measured { counts, generator_percent }, quiet, health) = observe(cluster, load, baseline.short_deadline)?;
@@ -167,7 +174,10 @@ fn observe(cluster: &mut Cluster, load: Load, short_deadline: Duration) -> Resul
     let start = Instant::now() + quiet::LEAD;
     let end = start + load.ramp + load.window;
     thread::scope(|scope| {
-        let quiet = scope.spawn(|| quiet::run(nodes, start..end, end + RECOVERY));
+        let quiet = scope.spawn(|| match load.kind {
+            Kind::EtcdPuts => Ok(Quiet::default()),
+            _ => quiet::run(nodes, start..end, end + RECOVERY),
+        });
         let generator = scope.spawn(|| {
             thread::sleep(start.saturating_duration_since(Instant::now()));
             let measured = load.run(nodes)?;
@@ -191,7 +201,8 @@ async fn probe(nodes: &[SocketAddr], kind: Kind, deadline: Duration) -> Option<S
     for (id, node) in (1..).zip(nodes) {
         let client = call::client(node);
         let of_kind = ("a request of the kind", kind.request(id, deadline));
-        for (name, request) in [of_kind, ("a put", quiet::put(id)), ("a get", quiet::get(id))] {
+        let others = (kind != Kind::EtcdPuts).then(|| [("a put", quiet::put(id)), ("a get", quiet::get(id))]);
+        for (name, request) in std::iter::once(of_kind).chain(others.into_iter().flatten()) {
             if let Err(failure) = call::timed(&client, request, deadline).await {
                 return Some(format!("{name} through node {id} got {failure:?}"));
             }

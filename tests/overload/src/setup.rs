@@ -15,7 +15,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const FILL_CONCURRENCY: usize = 12;
 
 pub(crate) fn cluster_for(kind: Kind, options: &Options) -> Result<Cluster> {
-    let mut cluster = Cluster::start(options, &kind.name())?;
+    let mut cluster = Cluster::start(options, kind)?;
     if let Err(error) = call::runtime()?.block_on(prepare(&cluster, kind)) {
         return Err(cluster.death().map_or(error, |death| anyhow!(death)));
     }
@@ -25,7 +25,17 @@ pub(crate) fn cluster_for(kind: Kind, options: &Options) -> Result<Cluster> {
 
 async fn prepare(cluster: &Cluster, kind: Kind) -> Result<()> {
     let clients: Vec<_> = cluster.addresses.iter().map(call::client).collect();
-    for client in &clients {
+    if kind != Kind::EtcdPuts {
+        write_keys(cluster, &clients, kind).await?;
+    }
+    for client in clients {
+        insist(client, kind.request(0, LONG_DEADLINE)).await.context("a request fails without any load")?;
+    }
+    Ok(())
+}
+
+async fn write_keys(cluster: &Cluster, clients: &[Client], kind: Kind) -> Result<()> {
+    for client in clients {
         let first = kind::put(kind::key("default", 0), kind::noise(0, 1), None);
         insist(client.clone(), first).await.context("the cluster does not start")?;
     }
@@ -41,11 +51,7 @@ async fn prepare(cluster: &Cluster, kind: Kind) -> Result<()> {
         }
         calls.spawn(insist(client.clone(), write));
     }
-    calls.join_all().await.into_iter().collect::<Result<()>>().context("can't write the keys")?;
-    for client in clients {
-        insist(client, kind.request(0, LONG_DEADLINE)).await.context("a request fails without any load")?;
-    }
-    Ok(())
+    calls.join_all().await.into_iter().collect::<Result<()>>().context("can't write the keys")
 }
 
 /// Repeats a request until it succeeds.
