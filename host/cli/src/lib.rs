@@ -50,7 +50,7 @@ Exit codes:
   3  the key was not found
   4  too few owners, voters or members answered in time: a write may be stored on some owners,
      and a repair may have left differences
-  5  no node could be reached, or none is ready; or the connection broke before the answer, and
+  5  each node was unreachable, not ready or busy; or the connection broke before the answer, and
      a write may have happened
   6  the condition of a write does not hold, or another client holds the lock
   7  `mks start`: the cluster no longer accepts this data directory, so a restart can't help

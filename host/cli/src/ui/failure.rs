@@ -152,6 +152,7 @@ impl Failure {
             Self::LockLost(..) => "LOCK_LOST",
             Self::Local(_) | Self::NotStarted(..) | Self::Exited(_) | Self::Signalled(_) => "LOCAL",
             Self::Request(Error::Silent { .. }) => "SILENT",
+            Self::Request(error @ Error::Unreachable(_)) if error.reason() == "BUSY" => "BUSY",
             Self::Request(Error::Unreachable(_)) => "UNREACHABLE",
             Self::Request(Error::Lost { .. }) => "CONNECTION_LOST",
             Self::Request(Error::Refused(detail)) => return detail_json(detail),
@@ -239,6 +240,13 @@ mod tests {
     fn an_unreachable_cluster_suggests_the_addr_option() {
         let failure = Failure::from(Error::Unreachable(Vec::new()));
         assert!(failure.to_string().contains("--addr") && failure.json()["reason"] == "UNREACHABLE", "{failure}");
+    }
+
+    #[test]
+    fn a_busy_node_is_not_called_unreachable() {
+        let detail = Some(Box::new(ErrorDetail { reason: "BUSY".into(), ..ErrorDetail::default() }));
+        let attempts = vec![Attempt { address: "a:1".into(), reason: "it is busy".into(), detail }];
+        assert_eq!(Failure::from(Error::Unreachable(attempts)).json()["reason"], "BUSY");
     }
 
     #[test]
