@@ -15,12 +15,12 @@ pub use window::{Started, WRITE_SLACK_US, Window};
 use crate::model::id::{Key, KeyspaceId};
 use crate::model::limits::Limits;
 use crate::model::time::MonoUs;
-use crate::protocol::answer::Reply;
-use crate::protocol::error::WriteEffect;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::{OpError, WriteEffect};
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use demand::{Class, FlowId, named_key, turn_key};
+use demand::{FlowId, named_key, turn_key};
 use window::{SLACK_US, Wait};
 
 /// Work that needs at most this much memory is small. It is admitted while large work has used up the budget.
@@ -45,9 +45,18 @@ pub(crate) const fn bytes_max(limits: &Limits, bytes: usize, is_admitted: bool) 
 
 /// Whether `bytes` more fit beside the memory that is `held`.
 ///
-/// No work needs more than half of the budget to be free. Small work may pass it, so a node may never hold nothing.
+/// Work that is larger than half of the budget counts as half. It would otherwise wait for an idle node, and small
+/// requests may keep a node busy for ever.
 pub(crate) fn fits(limits: &Limits, held: usize, bytes: usize, is_admitted: bool) -> bool {
     held + bytes.min(limits.operations_bytes_max / 2) <= bytes_max(limits, bytes, is_admitted)
+}
+
+/// Whether a request has timed out, or an item of it.
+fn has_timeout(reply: &Reply) -> bool {
+    match reply {
+        Ok(Answer::Batch { replies }) => replies.iter().any(has_timeout),
+        reply => matches!(reply, Err(OpError::Timeout { .. })),
+    }
 }
 
 /// What the running operations of a node have in fact. It can be more than their requests have reserved.
@@ -79,9 +88,7 @@ impl Backlog {
     /// have written.
     #[must_use]
     pub fn refuses(&self, request: &Request, limits: &Limits) -> bool {
-        !request.retried
-            && self.wait.is_too_long(request.allowed_us(limits))
-            && Demand::of(request, 1, limits).flow == self.flow
+        !request.retried && self.wait.is_too_long(request.allowed_us(limits)) && FlowId::of(request) == self.flow
     }
 }
 
@@ -122,14 +129,26 @@ struct Waiting<W> {
     start_by: MonoUs,
 }
 
+/// The first waiting request of a flow whose window is open.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate<W> {
+    /// The cost that its keyspace has started, and its key.
+    rank: (u64, u64, W),
+    is_small: bool,
+    writes: bool,
+    has_room: bool,
+    may_start: bool,
+}
+
 #[derive(Debug)]
 struct Flow<W> {
     window: Window,
-    /// The size of the largest value that recent reads of one key have found. Zero in other flows.
+    /// The size of the largest value that recent reads or updates of one key have found. Zero in other flows.
     value_bytes: usize,
     turns: Turns<u64>,
     queue: BTreeSet<(Turn, u64, W)>,
     waiting_bytes: usize,
+    waiting_operations: usize,
     refused: u64,
 }
 
@@ -193,8 +212,11 @@ impl<W: Copy + Ord> Admission<W> {
     pub(crate) fn try_start(&mut self, now: MonoUs, client: (W, MonoUs), demand: &Demand, usage: Usage<'_>) -> bool {
         let flow = self.flow(demand.flow, usage.limits);
         flow.window.advance(now);
-        let (is_open, value_bytes) = (flow.window.is_open(0), flow.value_bytes);
-        let starts = is_open && self.waiting.is_empty() && self.has_room(demand, value_bytes, usage, false);
+        let (is_open, bytes) = (flow.window.is_open(0), demand.bytes(flow.value_bytes));
+        let starts = is_open
+            && self.waiting.is_empty()
+            && self.has_room(demand, bytes, usage, false)
+            && !self.awaits_readers(demand, bytes, usage);
         if starts {
             self.grant(client.0, demand, Some((now, client.1)));
         }
@@ -204,8 +226,8 @@ impl<W: Copy + Ord> Admission<W> {
     /// Gives a grant, if there is room, to a request that was forwarded, or belongs to an open call. It never waits: it
     /// has waited before, and two nodes could each hold the memory that the other's requests wait for.
     pub(crate) fn try_continue(&mut self, waiter: W, demand: &Demand, usage: Usage<'_>) -> bool {
-        let value_bytes = self.flow(demand.flow, usage.limits).value_bytes;
-        let starts = self.has_room(demand, value_bytes, usage, true);
+        let bytes = demand.bytes(self.flow(demand.flow, usage.limits).value_bytes);
+        let starts = self.has_room(demand, bytes, usage, true);
         if starts {
             self.grant(waiter, demand, None);
         }
@@ -221,11 +243,13 @@ impl<W: Copy + Ord> Admission<W> {
             return Some(pending);
         }
         self.requests += 1;
-        let (id, cost, start_by) = ((pending.waiter, self.requests), demand.cost(flow.value_bytes), now + left_us / 2);
+        let (id, cost) = ((pending.waiter, self.requests), demand.cost(flow.value_bytes));
+        let start_by = now + flow.window.spare_us(left_us) / 2;
         let turn = flow.turns.enter(key, cost);
         flow.queue.insert((turn, id.1, id.0));
         flow.waiting_bytes += demand.own_bytes + WAITING_OVERHEAD_BYTES;
         self.waiting_bytes += demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        flow.waiting_operations += demand.operations;
         self.waiting_operations += demand.operations;
         self.backlogged.insert(demand.flow);
         self.served.entry(demand.flow.keyspace).or_insert(self.virtual_cost);
@@ -253,20 +277,18 @@ impl<W: Copy + Ord> Admission<W> {
         if start_by == now {
             return self.refuse(oldest);
         }
-        let is_full = self.waiting_operations > usage.limits.operations_max
-            || self.waiting_bytes > usage.limits.operations_bytes_max;
-        if !is_full || self.waiting.len() == 1 {
+        let lacks_operations = self.waiting_operations > usage.limits.operations_max;
+        if !lacks_operations && self.waiting_bytes <= usage.limits.operations_bytes_max || self.waiting.len() == 1 {
             return None;
         }
-        // The flow that takes the most of the queue loses the request that would start last.
+        // The flow that takes the most of what the queue lacks loses the request that would start last.
+        let taken = |flow: &&Flow<W>| if lacks_operations { flow.waiting_operations } else { flow.waiting_bytes };
         let flows = self.backlogged.iter().filter_map(|id| self.flows.get(id));
-        let (_, number, waiter) = *flows.max_by_key(|flow| flow.waiting_bytes)?.queue.last()?;
+        let (_, number, waiter) = *flows.max_by_key(taken)?.queue.last()?;
         self.refuse((waiter, number))
     }
 
     /// While requests wait, the latency that their windows alone can explain. Zero otherwise.
-    ///
-    /// A read that is no later must not be hedged, or each read of an overloaded cluster would cost half as much again.
     pub(crate) fn usual_latency_max_us(&self) -> u64 {
         let targets = self.backlogged.iter().filter_map(|id| self.flows.get(id)).map(|flow| flow.window.target_us());
         USUAL_LATENCY_MAX_US.min(USUAL_TARGETS_MAX * targets.max().unwrap_or(0))
@@ -297,28 +319,50 @@ impl<W: Copy + Ord> Admission<W> {
         self.remove(*id, false).map(|waiting| waiting.pending)
     }
 
-    /// Ends the grant of the request that gets `reply`, if it has one.
-    pub(crate) fn release(&mut self, now: MonoUs, waiter: W, reply: &Reply) {
-        let was_served = reply.as_ref().err().is_none_or(|error| error.effect() == WriteEffect::Rejected);
-        if let (Some((Class::Read, flow)), Ok(answer)) = (self.end_grant(now, waiter, was_served), reply) {
+    /// Notes that the request of `waiter` has found a value of this size. The next ones of its flow reserve as much.
+    pub(crate) fn note_found(&mut self, waiter: W, bytes: usize) {
+        let Some((_, grant)) = self.grants.range((waiter, 0)..=(waiter, u64::MAX)).next() else { return };
+        if let Some(flow) = self.flows.get_mut(&grant.flow).filter(|_| grant.flow.class.finds_value()) {
+            flow.value_bytes = flow.value_bytes.max(bytes);
+        }
+    }
+
+    /// Ends the grant of the request that gets `reply`, if it has one. Returns whether it is refused despite its grant.
+    pub(crate) fn release(&mut self, now: MonoUs, waiter: W, reply: &Reply) -> bool {
+        let Some((Grant { flow: FlowId { class, .. }, started, .. }, flow)) = self.end_grant(waiter) else {
+            return false;
+        };
+        match started {
+            Some(started) if now >= started.deadline() && has_timeout(reply) => {
+                flow.window.miss(now, started, class.writes());
+            }
+            Some(started) => {
+                let was_served = reply.as_ref().err().is_none_or(|error| error.effect() == WriteEffect::Rejected);
+                flow.window.end(now, started, was_served);
+            }
+            None => {}
+        }
+        if let (true, Ok(answer)) = (class.finds_value(), reply) {
             flow.value_bytes = answer.read_bytes().max(flow.value_bytes - flow.value_bytes / VALUE_DECAY_DIVISOR);
         }
+        let is_refused = matches!(reply, Err(OpError::Busy { .. }));
+        flow.refused += u64::from(is_refused);
+        is_refused
     }
 
     /// Ends the grant of an open call.
     pub(crate) fn close(&mut self, now: MonoUs, waiter: W) {
-        self.end_grant(now, waiter, true);
+        if let Some((Grant { started: Some(started), .. }, flow)) = self.end_grant(waiter) {
+            flow.window.end(now, started, true);
+        }
     }
 
-    fn end_grant(&mut self, now: MonoUs, waiter: W, was_served: bool) -> Option<(Class, &mut Flow<W>)> {
+    /// Frees what a grant has reserved, apart from its place in the window.
+    fn end_grant(&mut self, waiter: W) -> Option<(Grant, &mut Flow<W>)> {
         let (_, grant) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next()?;
         self.reserved_bytes -= grant.bytes;
         self.later_operations -= grant.later_operations;
-        let flow = self.flows.get_mut(&grant.flow)?;
-        if let Some(started) = grant.started {
-            flow.window.end(now, started, was_served);
-        }
-        Some((grant.flow.class, flow))
+        self.flows.get_mut(&grant.flow).map(|flow| (grant, flow))
     }
 
     /// Forgets the flows of keyspaces that no longer exist, unless requests are running or waiting.
@@ -340,24 +384,31 @@ impl<W: Copy + Ord> Admission<W> {
 
     fn flow(&mut self, id: FlowId, limits: &Limits) -> &mut Flow<W> {
         self.flows.entry(id).or_insert_with(|| Flow {
-            window: Window::new(limits.window_min, if id.class == Class::Write { WRITE_SLACK_US } else { SLACK_US }),
-            value_bytes: if id.class == Class::Read { VALUE_BYTES_FIRST } else { 0 },
+            window: Window::new(limits.window_min, if id.class.writes() { WRITE_SLACK_US } else { SLACK_US }),
+            value_bytes: if id.class.finds_value() { VALUE_BYTES_FIRST } else { 0 },
             turns: Turns::default(),
             queue: BTreeSet::new(),
             waiting_bytes: 0,
+            waiting_operations: 0,
             refused: 0,
         })
     }
 
-    fn has_room(&self, demand: &Demand, value_bytes: usize, usage: Usage<'_>, is_admitted: bool) -> bool {
-        // A client that does not read its answers must not stop the writes of others.
-        let unwritten = if demand.flow.class == Class::Write || is_admitted { 0 } else { self.unwritten_bytes };
-        let held = self.reserved_bytes.max(usage.bytes) + unwritten;
+    /// Whether the node has the memory and the operations for a request, if its unwritten answers don't count.
+    fn has_room(&self, demand: &Demand, bytes: usize, usage: Usage<'_>, is_admitted: bool) -> bool {
         let has_operations =
             usage.operations == 0 || usage.operations + demand.operations <= usage.limits.operations_max;
         // The requests of open calls don't wait, so they must find their operations free.
         let may_open = demand.later_operations == 0 || self.later_operations <= usage.limits.operations_max / 2;
-        has_operations && may_open && fits(usage.limits, held, demand.bytes(value_bytes), is_admitted)
+        has_operations && may_open && fits(usage.limits, self.reserved_bytes.max(usage.bytes), bytes, is_admitted)
+    }
+
+    /// Whether a new request must wait until clients have read their answers. A write never does.
+    ///
+    /// A read needs its memory twice, so that slow downloads of large values leave room for smaller reads.
+    fn awaits_readers(&self, demand: &Demand, bytes: usize, usage: Usage<'_>) -> bool {
+        let held = self.reserved_bytes.max(usage.bytes) + self.unwritten_bytes + self.unwritten_bytes.min(bytes);
+        self.unwritten_bytes > 0 && !demand.flow.class.writes() && !fits(usage.limits, held, bytes, false)
     }
 
     /// `timing` is the current time and the deadline of a request that counts in its window.
@@ -375,7 +426,8 @@ impl<W: Copy + Ord> Admission<W> {
     }
 
     /// Among the requests whose windows are open, the one whose keyspace has been served least. If there is no room for
-    /// it, only small ones may pass it, so that it gets the memory that becomes free.
+    /// it, only small ones may pass it, so that it gets the memory that becomes free. Writes may also pass a read that
+    /// waits only for slow clients.
     fn next_to_start(&mut self, now: MonoUs, usage: Usage<'_>) -> Option<RequestKey<W>> {
         let mut largest_limit = 0;
         for id in &self.backlogged {
@@ -390,18 +442,22 @@ impl<W: Copy + Ord> Admission<W> {
             let (_, number, waiter) = *flow.queue.first()?;
             let demand = &self.waiting.get(&(waiter, number))?.demand;
             let rank = (*self.served.get(&id.keyspace)?, number, waiter);
-            let is_small = demand.bytes(flow.value_bytes) <= SMALL_BYTES && demand.operations <= 2;
-            Some((rank, is_small, self.has_room(demand, flow.value_bytes, usage, false)))
+            let bytes = demand.bytes(flow.value_bytes);
+            let has_room = self.has_room(demand, bytes, usage, false);
+            let may_start = has_room && !self.awaits_readers(demand, bytes, usage);
+            let is_small = bytes <= SMALL_BYTES && demand.operations <= 2;
+            Some(Candidate { rank, is_small, writes: id.class.writes(), has_room, may_start })
         });
-        let first = candidates.clone().min();
-        let passing = || candidates.filter(|(_, is_small, has_room)| *is_small && *has_room).min();
-        let next = first.filter(|(.., has_room)| *has_room).or_else(passing);
+        let next = candidates.clone().min().and_then(|first| match first.may_start {
+            true => Some(first),
+            false => candidates.filter(|one| one.may_start && (one.is_small || one.writes && first.has_room)).min(),
+        });
         if next.is_none() {
             for id in &self.backlogged {
                 self.flows.get_mut(id)?.window.note_waiting();
             }
         }
-        next.map(|((_, number, waiter), ..)| (waiter, number))
+        next.map(|Candidate { rank: (_, number, waiter), .. }| (waiter, number))
     }
 
     fn refuse(&mut self, id: RequestKey<W>) -> Option<Verdict<W>> {
@@ -422,6 +478,7 @@ impl<W: Copy + Ord> Admission<W> {
         flow.queue.remove(&(*turn, id.1, id.0));
         flow.waiting_bytes -= demand.own_bytes + WAITING_OVERHEAD_BYTES;
         self.waiting_bytes -= demand.own_bytes + WAITING_OVERHEAD_BYTES;
+        flow.waiting_operations -= demand.operations;
         self.waiting_operations -= demand.operations;
         self.expiries.remove(&(*start_by, id));
         if flow.queue.is_empty() {

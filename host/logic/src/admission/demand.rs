@@ -23,9 +23,22 @@ pub const GETS_AT_ONCE_MAX: usize = 128;
 pub(super) enum Class {
     Read,
     Write,
+    /// A write that reads the stored value first.
+    Update,
     Range,
     Scan,
     Watch,
+}
+
+impl Class {
+    pub(super) const fn writes(self) -> bool {
+        matches!(self, Self::Write | Self::Update)
+    }
+
+    /// Whether a request holds a stored value, whose size is not known in advance.
+    pub(super) const fn finds_value(self) -> bool {
+        matches!(self, Self::Read | Self::Update)
+    }
 }
 
 /// The requests of one class in one keyspace. Each flow has its own window and its own queue.
@@ -37,6 +50,24 @@ pub(super) struct FlowId {
     may_be_far: bool,
     /// Whether the flow has calls of several requests, which take longer than one.
     has_calls: bool,
+}
+
+impl FlowId {
+    pub(super) fn of(request: &Request) -> Self {
+        let class = match &request.operation {
+            Operation::List(_) if request.operation.kind() == OperationKind::Range => Class::Range,
+            Operation::List(_) | Operation::Pack(_) => Class::Scan,
+            Operation::Watch(_) => Class::Watch,
+            operation if operation.reads() => Class::Read,
+            Operation::Touch { .. } | Operation::Apply { .. } | Operation::PutState { .. } => Class::Update,
+            Operation::Put { .. } if request.keeps_ttl => Class::Update,
+            _ if request.condition.is_some() => Class::Update,
+            _ => Class::Write,
+        };
+        let keyspace = request.operation.first_keyspace();
+        let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
+        Self { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole }
+    }
 }
 
 /// What one request needs.
@@ -58,33 +89,22 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    /// A batch belongs to the keyspace of its first item.
     pub(crate) fn of(request: &Request, operations: usize, limits: &Limits) -> Self {
-        let requests = if let CallPart::Opens { requests } = request.part { requests as usize } else { 1 };
-        let own_bytes = request.bytes();
+        let (requests, later_operations) = match request.part {
+            CallPart::Opens { requests } => (requests as usize, GETS_AT_ONCE_MAX.min(requests as usize)),
+            CallPart::Whole | CallPart::Continues => (1, 0),
+        };
+        let (flow, own_bytes) = (FlowId::of(request), request.bytes());
         let rows_cost = |rows: u32| u64::from(rows.min(limits.page_records_max).div_ceil(ROWS_PER_COST)).max(1);
-        let (class, cost, page_bytes) = match (&request.operation, request.operation.kind()) {
-            (Operation::List(listing), OperationKind::Range) => {
-                (Class::Range, rows_cost(listing.limit), limits.page_bytes_max)
-            }
-            (Operation::List(listing), _) => (Class::Scan, rows_cost(listing.limit), limits.page_bytes_max),
-            (Operation::Pack(_), _) => (Class::Scan, rows_cost(u32::MAX), limits.page_bytes_max),
-            (Operation::Watch(_), _) => (Class::Watch, CHANGES_COST, limits.page_bytes_max),
-            (operation, _) if operation.reads() => (Class::Read, 1, 0),
-            (operation, _) => (Class::Write, (operation.count() + own_bytes / BYTES_PER_COST) as u64, 0),
+        let (cost, page_bytes) = match &request.operation {
+            Operation::List(listing) => (rows_cost(listing.limit), limits.page_bytes_max),
+            Operation::Pack(_) => (rows_cost(u32::MAX), limits.page_bytes_max),
+            Operation::Watch(_) => (CHANGES_COST, limits.page_bytes_max),
+            _ if flow.class == Class::Read => (1, 0),
+            write => ((write.count() + own_bytes / BYTES_PER_COST) as u64, 0),
         };
-        let keyspace = match request.operation.target() {
-            Target::Key(key, _) => key.keyspace,
-            Target::Span(span) => span.keyspace,
-            Target::Items(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
-        };
-        let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
-        let flow = FlowId { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole };
         let (cost, operations, own_bytes) = (cost * requests as u64, operations * requests, own_bytes * requests);
-        let opens = matches!(request.part, CallPart::Opens { .. });
-        let (values, later_operations) =
-            (FIRST_GETS_MAX.min(requests), if opens { GETS_AT_ONCE_MAX.min(requests) } else { 0 });
-        Self { flow, cost, operations, own_bytes, page_bytes, values, later_operations }
+        Self { flow, cost, operations, own_bytes, page_bytes, values: FIRST_GETS_MAX.min(requests), later_operations }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.

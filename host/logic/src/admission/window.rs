@@ -4,13 +4,14 @@
 //! latency in flight. More would only wait at the owners, where nothing can be refused cheaply any more.
 
 use crate::model::time::MonoUs;
+use alloc::collections::VecDeque;
 
 /// A request is slow if it takes twice the latency without load, plus this time. That is also the target of reads.
 pub(super) const SLACK_US: u64 = 20_000;
 /// The slack in the target latency of writes. They become cheaper in large group commits.
 pub const WRITE_SLACK_US: u64 = 100_000;
 /// Queues may take the time that a deadline leaves, divided by this.
-const SPARE_DIVISOR: u64 = 4;
+const QUEUES_DIVISOR: u64 = 3;
 /// A request counts against the window for one or two periods of this many target latencies. One that runs longer
 /// waits for a failed node or for its turn, and must not hold up those that don't.
 const PERIOD_TARGETS: u64 = 4;
@@ -31,6 +32,10 @@ pub struct Started {
 }
 
 impl Started {
+    pub(super) const fn deadline(&self) -> MonoUs {
+        self.deadline
+    }
+
     /// Measures the latency only from `now` on, because the request has waited for its client so far.
     pub const fn restart_clock(&mut self, now: MonoUs) {
         self.at = now;
@@ -43,6 +48,8 @@ struct Interval {
     began: MonoUs,
     cost: u64,
     slow: u64,
+    /// The cost of the requests that have missed their deadlines. It is not part of the other sums.
+    missed: u64,
     unloaded: u64,
     latency_us: u64,
     target_us: u64,
@@ -64,6 +71,13 @@ pub(super) struct Wait {
     expected_us: u64,
     /// For how long requests have had to wait.
     lasted_us: u64,
+    limited_target_us: u64,
+}
+
+/// How much of `left_us` a request can spend before it starts, if its flow is limited to `target_us`. Latencies spread,
+/// so it keeps twice the target.
+fn spare_us(left_us: u64, target_us: u64) -> u64 {
+    left_us.saturating_sub(2 * target_us).max(left_us / 4)
 }
 
 impl Wait {
@@ -71,8 +85,8 @@ impl Wait {
     ///
     /// The estimate keeps a margin to the longest wait, so that few requests wait in vain. And the longer a request may
     /// wait, the longer a queue must have lasted to be more than a burst.
-    pub(super) const fn is_too_long(self, left_us: u64) -> bool {
-        self.expected_us > left_us / 4 && self.lasted_us >= left_us / 12
+    pub(super) fn is_too_long(self, left_us: u64) -> bool {
+        self.expected_us > spare_us(left_us, self.limited_target_us) / 4 && self.lasted_us >= left_us / 12
     }
 }
 
@@ -91,6 +105,8 @@ pub struct Window {
     counted: [u64; 2],
     period: u64,
     period_ends: MonoUs,
+    /// The writes that have missed their deadlines, each with the time until which it still counts.
+    overdue: VecDeque<(MonoUs, Started)>,
     interval: Interval,
     rate: Option<Rate>,
 }
@@ -110,6 +126,7 @@ impl Window {
             counted: [0; 2],
             period: 0,
             period_ends: 0,
+            overdue: VecDeque::new(),
             interval: Interval::default(),
             rate: None,
         }
@@ -120,8 +137,8 @@ impl Window {
     }
 
     /// The time at which running requests stop counting, so that others may start.
-    pub(super) const fn next_wake(&self) -> MonoUs {
-        self.period_ends
+    pub(super) fn next_wake(&self) -> MonoUs {
+        self.overdue.front().map_or(self.period_ends, |(until, _)| self.period_ends.min(*until))
     }
 
     /// Whether a request may start. The flow may run the cost `share` in any case.
@@ -139,7 +156,13 @@ impl Window {
     pub(super) fn wait_behind(&self, now: MonoUs, cost: u64) -> Option<Wait> {
         let rate = self.rate?;
         let expected_us = cost.saturating_mul(rate.us).checked_div(rate.cost)?;
-        Some(Wait { expected_us, lasted_us: now.saturating_sub(rate.since) })
+        Some(Wait { expected_us, lasted_us: now.saturating_sub(rate.since), limited_target_us: self.limited_target_us })
+    }
+
+    /// How much of `left_us` a request can spend before it starts.
+    #[must_use]
+    pub fn spare_us(&self, left_us: u64) -> u64 {
+        spare_us(left_us, self.limited_target_us)
     }
 
     /// Counts a request until [`Self::end`].
@@ -152,13 +175,13 @@ impl Window {
 
     /// Ends a request. Only one that `was_served` tells anything about the load: others may have met a failed node.
     pub fn end(&mut self, now: MonoUs, started: Started, was_served: bool) {
-        let Started { cost, at, deadline, period, is_unloaded } = started;
+        let Started { cost, at, deadline, is_unloaded, .. } = started;
         if was_served {
             let latency_us = now.saturating_sub(at);
             let base_us = *self.base_us.get_or_insert(latency_us);
             // A short deadline leaves less time for queues.
-            let spare_us = deadline.saturating_sub(at + base_us) / SPARE_DIVISOR;
-            let target_us = base_us + spare_us.min(base_us + self.slack_us);
+            let queues_us = deadline.saturating_sub(at + base_us) / QUEUES_DIVISOR;
+            let target_us = base_us + queues_us.min(base_us + self.slack_us);
             let is_slow = latency_us > self.slow_us().min(target_us);
             let interval = &mut self.interval;
             interval.cost += cost;
@@ -167,22 +190,41 @@ impl Window {
             interval.latency_us += cost * latency_us;
             interval.target_us += cost * target_us;
         }
-        self.running -= cost;
-        if let Some(counted) = self.counted.get_mut((self.period - period) as usize) {
-            *counted -= cost;
+        self.stop_counting(started);
+        self.advance(now);
+    }
+
+    /// Ends a request that has missed its deadline. If its work `goes_on` at the owners, it counts for one more target
+    /// latency. Otherwise short deadlines would let requests start faster than the owners finish them, and all be late.
+    pub(super) fn miss(&mut self, now: MonoUs, started: Started, goes_on: bool) {
+        self.interval.missed += started.cost;
+        if goes_on {
+            self.overdue.push_back((now + self.target_us(), started));
+        } else {
+            self.stop_counting(started);
         }
         self.advance(now);
     }
 
+    fn stop_counting(&mut self, Started { cost, period, .. }: Started) {
+        self.running -= cost;
+        if let Some(counted) = self.counted.get_mut((self.period - period) as usize) {
+            *counted -= cost;
+        }
+    }
+
     /// Ends the period and the interval if their time is over.
     pub fn advance(&mut self, now: MonoUs) {
+        while let Some((_, started)) = self.overdue.pop_front_if(|(until, _)| *until <= now) {
+            self.stop_counting(started);
+        }
         if now >= self.period_ends {
             self.period += 1;
             self.counted = [0, self.counted[0]];
             self.period_ends = now + PERIOD_TARGETS * self.target_us();
         }
         // Requests that take longer than the interval must not look as if one interval had been enough for them.
-        let has_result = self.interval.cost > 0 || self.running == 0;
+        let has_result = self.interval.cost + self.interval.missed > 0 || self.running == 0;
         if has_result && now >= self.interval.began + self.target_us() {
             let ended = core::mem::replace(&mut self.interval, Interval { began: now, ..Interval::default() });
             self.measure_rate(now, &ended);
@@ -214,8 +256,8 @@ impl Window {
     }
 
     fn adapt(&mut self, now: MonoUs, ended: &Interval) {
-        let is_slow = ended.slow * 2 > ended.cost;
-        let is_unloaded = ended.unloaded * 2 > ended.cost;
+        let is_slow = (ended.slow + ended.missed) * 2 > ended.cost + ended.missed;
+        let is_unloaded = ended.unloaded * 2 > ended.cost + ended.missed;
         if let Some(mean_us) = ended.latency_us.checked_div(ended.cost) {
             // A flow that is slow without a load of its own has a longer path now, such as a slower disk.
             let most_us = if is_slow && is_unloaded { self.slow_us() } else { self.base_us.unwrap_or(mean_us) };
@@ -229,7 +271,8 @@ impl Window {
         } else {
             None
         };
-        self.limited_target_us = self.limit.and(ended.target_us.checked_div(ended.cost)).unwrap_or(0);
+        let target_us = ended.target_us.checked_div(ended.cost).unwrap_or(self.limited_target_us);
+        self.limited_target_us = self.limit.map_or(0, |_| target_us);
     }
 }
 
@@ -316,6 +359,14 @@ mod tests {
     }
 
     #[test]
+    fn a_request_keeps_the_time_that_a_limited_flow_needs_to_serve_it() {
+        let mut path = Path::new(100, 0);
+        assert_eq!(path.window.spare_us(100 * MS), 100 * MS);
+        path.offer(20, 1_000);
+        assert_eq!([40, 100].map(|left| path.window.spare_us(left * MS) / MS), [10, 59]);
+    }
+
+    #[test]
     fn a_path_that_has_become_longer_gets_its_rate_back() {
         let mut path = Path::new(100, MS);
         path.offer(8, 1_000);
@@ -331,6 +382,17 @@ mod tests {
         assert!(path.window.limit().is_some());
         path.offer(1, 200);
         assert_eq!((path.window.limit(), path.window.wait_behind(path.now, 1)), (None, None));
+    }
+
+    #[test]
+    fn writes_that_all_miss_their_deadlines_close_the_window_and_keep_it_closed_for_a_while() {
+        let (mut window, now) = (Window::new(MIN, SLACK_US), 0);
+        let (deadline, started) = (now + 30 * MS, [(); 100].map(|()| window.start(now, 1, now + 30 * MS)));
+        started.into_iter().for_each(|one| window.miss(deadline, one, true));
+        assert_eq!((window.limit(), window.is_open(0)), (Some(MIN), false));
+        window.note_waiting();
+        window.advance(deadline + window.target_us());
+        assert!(window.is_open(0) && window.running == 0);
     }
 
     #[test]

@@ -66,7 +66,7 @@ use owner::EarlyRequests;
 use requests::dedup::{Claims, DedupOp};
 use requests::linger::read_repair::Repairs;
 use requests::pack::{PackOp, Packs};
-use requests::plain::{Grants, HeldWrite};
+use requests::plain::{ClaimedIds, HeldWrite};
 use requests::plugin::PluginOp;
 use requests::watch::Watches;
 use shared::clocks::ClockReading;
@@ -223,7 +223,7 @@ pub struct Node {
 
     // The node as an owner.
     early: EarlyRequests,
-    grants: Grants,
+    claimed_ids: ClaimedIds,
     /// Peers whose ring differs from this node's ring for the same epoch. [`Node::take_forked`] empties the set.
     forked: BTreeSet<NodeId>,
 
@@ -251,9 +251,10 @@ impl Node {
     pub fn new(options: NodeOptions) -> Self {
         let attempts = Attempts::new(options.limits.request_ids_max);
         let claims = Claims::new(options.limits.request_ids_max, options.may_lack_unsynced);
-        let grants = Grants::new(options.limits.request_ids_max);
+        let claimed_ids = ClaimedIds::new(options.limits.request_ids_max);
         let view = NodeView {
             step_us: 0,
+            overload: (0, 0),
             me: options.me,
             boot_id: options.boot_id,
             incarnation: Incarnation(0),
@@ -283,7 +284,7 @@ impl Node {
             attempts,
             timed_out_batches: TimedOutBatches::default(),
             claims,
-            grants,
+            claimed_ids,
             repairs: Repairs::default(),
             watches: Watches::default(),
             packs: Packs::default(),

@@ -58,7 +58,7 @@ impl Node {
                 self.serve_dedup(step, from, tag, DedupAsk { key, id, claim, epoch });
             }
             Message::Claim { tag, id, is_timed, keyspace, partition } => {
-                let answer = self.grant(step, (from, tag), id, is_timed, (keyspace, partition));
+                let answer = self.answer_claim(step, (from, tag), id, is_timed, (keyspace, partition));
                 self.send(step, from, Message::Claimed { tag, answer });
             }
             Message::Claimed { tag, answer } => self.on_claimed(step, tag, from, answer),

@@ -72,7 +72,7 @@ impl Node {
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
         let ranking = self.view.rank(now_us, others.into_iter().chain(owners.contains(&me).then_some(me)), Work::Read);
-        let hedge_after_us = ranking.hedge_after_us(needed).max(self.admission.usual_latency_max_us());
+        let hedge_after_us = ranking.hedge_after_us(needed).max(self.view.overload_latency_us());
         let mut owners: Nodes = ranking.best_first().collect();
         // Ask this node first, so that the full record comes from the local store. A watch relies on that.
         owners.sort_by_key(|owner| *owner != me);

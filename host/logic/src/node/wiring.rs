@@ -208,6 +208,7 @@ impl Node {
         match action {
             RoundAction::Ask { to, ask } => self.ask_owners(step, to, |_| ask.clone()),
             RoundAction::Finish { tag, reply } => self.finish(step, tag, reply),
+            RoundAction::NoteFound { tag, bytes } => self.note_found(tag, bytes),
             RoundAction::RejectBusy(tag) => self.reject_busy(step, tag),
             RoundAction::GiveWayIfSlow { key, requests } => self.give_way_if_slow(step, &key, requests),
             RoundAction::Start { key, above } => {

@@ -237,6 +237,16 @@ impl Operation {
         }
     }
 
+    /// The keyspace in which the operation takes its turn. For a batch, that of its first item.
+    #[must_use]
+    pub fn first_keyspace(&self) -> KeyspaceId {
+        match self.target() {
+            Target::Key(key, _) => key.keyspace,
+            Target::Span(span) => span.keyspace,
+            Target::Items(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
+        }
+    }
+
     /// Whether the operation only waits for a change of watched keys.
     #[must_use]
     pub fn is_long_poll(&self) -> bool {

@@ -87,7 +87,7 @@ pub struct Request {
     pub last_seen: Option<Hlc>,
     /// The client may not read the keys that it writes, so no reply may depend on whether it has guessed a value.
     pub is_write_only: bool,
-    /// It is not forwarded.
+    /// The server of the first node sets this for a call of several requests. It is not forwarded.
     pub part: CallPart,
     /// The coordinator sets this. It is not forwarded.
     pub turn: Turn,

@@ -42,6 +42,13 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// The refusal of a node that stops. Clients don't take it for an overload.
+    #[must_use]
+    pub fn stopping() -> Self {
+        Self::new(Reason::Busy, "this node is stopping. This attempt changed nothing; ask another node")
+            .with_cause(ErrorCause::Stopping)
+    }
+
     /// Creates an error for a request that no replica has acknowledged.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {

@@ -3,13 +3,13 @@
 use super::answer::Refusal;
 use super::{content, digests};
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, Request, StatusCode};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::admission::SMALL_BYTES;
 use mks_logic::protocol::error::OpError;
-use mks_runtime::net::{BudgetShare, BufferBudget, KeptUpload, MeteredBody};
+use mks_runtime::net::{BudgetShare, BufferBudget, KeptUpload, Lane, MeteredBody};
 use mks_runtime::service::handle::Handle;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,9 +21,11 @@ const PLACEHOLDER_BYTES_MAX: usize = 16;
 
 /// Makes a large body of known length wait for its memory before it is read. That memory stays reserved until the
 /// returned value is dropped.
-pub(super) fn meter(body: &mut Body, budget: &Arc<BufferBudget>) -> Option<KeptUpload> {
-    let length = large_length(body)?;
-    let mut metered = MeteredBody::of_length(std::mem::take(body), Arc::clone(budget), length);
+pub(super) fn meter(request: &mut Request<Body>, budget: &Arc<BufferBudget>) -> Option<KeptUpload> {
+    let length = large_length(request.body())?;
+    let keyspace = request.uri().path().strip_prefix("/v1/keyspaces/").and_then(|rest| rest.split('/').next());
+    let (lane, body) = (Lane::of_name(keyspace.unwrap_or_default().as_bytes()), request.body_mut());
+    let mut metered = MeteredBody::of_length(std::mem::take(body), Arc::clone(budget), length, lane);
     let kept = metered.keep();
     *body = Body::new(metered);
     Some(kept)

@@ -19,7 +19,7 @@ mod handlers;
 use answer::Refusal;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
+use axum::http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONNECTION, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -105,7 +105,7 @@ async fn connection(
     let is_plain = stream.plain().is_some();
     let service = service_fn(|request: Request<Incoming>| {
         let mut request = request.map(Body::new);
-        let upload = body::meter(request.body_mut(), &budget);
+        let upload = body::meter(&mut request, &budget);
         if is_plain && let Some(host) = hosts.unknown(&request) {
             request.extensions_mut().insert(host);
         }
@@ -114,9 +114,11 @@ async fn connection(
         let answer = router.call(request);
         let unread = Arc::clone(&unread);
         Box::pin(async move {
-            let Ok(response) = answer.await;
+            let Ok(mut response) = answer.await;
             if let Some(upload) = upload.filter(|_| !response.status().is_success()) {
                 upload.end_refused();
+                // An unread body ends the connection. A client that reused it would get no answer.
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(Outgoing::wrap(uncached(response), unread))
         })

@@ -68,7 +68,7 @@ impl Node {
     pub(crate) fn check_capacity(&self, more: usize) -> Result<(), OpError> {
         let running = self.operations();
         let is_full = running > 0 && running + more > self.view.limits.operations_max;
-        if is_full { Err(OpError::Busy { operations: running as u64 }) } else { Ok(()) }
+        if is_full { Err(self.busy()) } else { Ok(()) }
     }
 
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and

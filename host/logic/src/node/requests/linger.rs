@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Success,
-    /// The operation timed out. The coordinator does not keep it open for late answers from owners.
+    /// The operation timed out, so an owner that has not answered may have stored a write.
     Deadline,
     /// The operation failed with an error other than a timeout.
     Failure,
@@ -48,7 +48,12 @@ impl Node {
                 // Wait for late acknowledgements only if an owner that has not answered is connected. If a disconnected
                 // owner reconnects during the wait, it gets the write too.
                 let late = |o: NodeId| o == self.view.me || self.view.is_linked(o);
-                let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
+                let awaits_answers = match ending {
+                    // Overloaded owners are only late. Hints for them would double the work of each such write.
+                    Ending::Deadline => self.view.overload_latency_us() > 0 && !op.write.is_repeat() && !op.lacks_dot(),
+                    Ending::Success | Ending::Failure => op.holders() > 0,
+                };
+                let stays = awaits_answers && op.unanswered().any(late);
                 // The local store assigns the write's dot as part of its disk write. Keep the operation open until that
                 // write ends, because hints and retries need the dot.
                 let stays = stays || op.is_allocating_dot();

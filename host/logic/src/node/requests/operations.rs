@@ -69,7 +69,7 @@ impl Node {
     pub(crate) fn timed_out(&mut self, step: &mut Step<'_>, at: MonoUs, tag: Tag) {
         if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Replied) {
             if !self.waits_for_dot(step, tag) {
-                self.end_op(step, tag, Ending::Success);
+                self.end_op(step, tag, Ending::Deadline);
             }
             return;
         }
@@ -171,7 +171,7 @@ impl Node {
         let unknown = self.ops.unknown_outcomes.remove(&waiter);
         let reply = reply.map_err(|error| error.after(unknown));
         if matches!(waiter, Waiter::Client(_) | Waiter::Peer { .. }) {
-            self.admission.release(step.now.mono_us, waiter, &reply);
+            self.stats.shed += u64::from(self.admission.release(step.now.mono_us, waiter, &reply));
         }
         match waiter {
             Waiter::Client(ticket) => step.out.push(Effect::Reply { ticket, reply }),
@@ -182,6 +182,13 @@ impl Node {
             Waiter::Pack { page, record } => self.on_record_confirmed(step, page, record, reply),
             Waiter::List { page, read } => self.on_key_confirmed(step, page, read, reply),
             Waiter::Replied => {}
+        }
+    }
+
+    /// Tells admission the size of the stored value on which an operation works.
+    pub(crate) fn note_found(&mut self, tag: Tag, bytes: usize) {
+        if let Some(op) = self.ops.get(&tag) {
+            self.admission.note_found(op.waiter, bytes);
         }
     }
 

@@ -4,9 +4,9 @@
 //! *claims* its request id from a majority of the owners. Each owner grants an id once, so at most one attempt wins. A
 //! retry claims the id too: that stops a late first attempt, or tells how long one may still run.
 
-mod grants;
+mod claimed_ids;
 
-pub(crate) use grants::Grants;
+pub(crate) use claimed_ids::ClaimedIds;
 
 use crate::cluster::{FENCE_LEVEL, Nodes};
 use crate::coordinator::fence::{Beginning, PROMPT_MS, RUN_MS};
@@ -47,7 +47,7 @@ pub(crate) struct HeldWrite {
     /// The grants that win the claim.
     needed: usize,
     answers: usize,
-    grants: usize,
+    granted: usize,
     /// Whether the request is marked as a retry, or an owner remembers another attempt.
     has_rival: bool,
     /// From this time on, no other attempt gets a new timestamp, as far as the answers tell.
@@ -186,7 +186,7 @@ impl Node {
             claims_at,
             needed,
             answers: 0,
-            grants: 0,
+            granted: 0,
             has_rival,
             quiet_at,
         };
@@ -236,7 +236,7 @@ impl Node {
         self.ops.hedges.insert((step.now.mono_us + ASK_AGAIN_US, tag));
         for owner in owners {
             if owner == self.view.me {
-                let answer = self.grant(step, (owner, tag), id, is_timed, place);
+                let answer = self.answer_claim(step, (owner, tag), id, is_timed, place);
                 self.on_claimed(step, tag, owner, answer);
             } else {
                 self.send(step, owner, Message::Claim { tag, id, is_timed, keyspace: place.0, partition: place.1 });
@@ -254,13 +254,13 @@ impl Node {
         held.answers += 1;
         held.has_rival |= answer.has_rival;
         match answer.taken_ms {
-            None => held.grants += 1,
+            None => held.granted += 1,
             Some(age_ms) => {
                 held.quiet_at = held.quiet_at.max(step.now.mono_us + quiet_after_ms.saturating_sub(age_ms) * 1_000);
             }
         }
         match held.as_first {
-            Some(turn) if held.grants >= held.needed => self.release_write(step, tag, turn),
+            Some(turn) if held.granted >= held.needed => self.release_write(step, tag, turn),
             _ if held.unanswered.is_empty() => self.await_quiet(step, tag),
             _ => {}
         }

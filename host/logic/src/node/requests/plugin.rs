@@ -16,6 +16,7 @@ mod retries;
 
 use super::dedup::{DedupResult, Retried};
 use super::write::{ApplyInput, Update};
+use crate::admission::{SMALL_BYTES, fits};
 use crate::cluster::Keyspace;
 use crate::coordinator::get::Shown;
 use crate::coordinator::quorum::QuorumOptions;
@@ -167,7 +168,12 @@ impl Node {
 
     /// Handles the result of a quorum read: passes the versions to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
+        let found_bytes = reply.as_ref().map_or(0, Answer::read_bytes);
+        self.note_found(tag, found_bytes);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
+        if found_bytes > SMALL_BYTES && !fits(&self.view.limits, self.ops.unreplied_bytes(), found_bytes, true) {
+            return self.reject_busy(step, tag);
+        }
         // The plugin may have been stopped for repeated failures (quarantined) during the read.
         let (versions, context, latest) =
             match self.view.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {

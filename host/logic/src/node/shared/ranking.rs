@@ -106,7 +106,7 @@ impl Ranking<'_> {
     pub(crate) fn is_slow(&self, node: NodeId, quorum: u8) -> bool {
         let Some(last) = self.last_of(quorum) else { return false };
         let margin_us = if last.round_trip_us.is_some() { SLOW_MARGIN_US } else { STALLED_US };
-        let limit_us = twice_plus(last.expected_us, margin_us);
+        let limit_us = twice_plus(last.expected_us, margin_us.max(self.view.overload_latency_us()));
         self.candidates.iter().any(|one| one.node == node && one.expected_us > limit_us)
     }
 

@@ -19,6 +19,8 @@ use crate::protocol::timing::{DiskDelay, HEARTBEAT_US};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
+/// An overload counts for this long after a request has waited, because a short queue is often empty.
+const OVERLOAD_LASTS_US: u64 = 250_000;
 /// A peer that gossip has declared dead is away if it has also sent no frame for this many microseconds.
 const AWAY_AFTER_US: u64 = 3 * HEARTBEAT_US;
 
@@ -63,6 +65,8 @@ pub(crate) struct NodeView {
     pub(crate) started_us: Option<MonoUs>,
     /// When the current or latest step began.
     pub(crate) step_us: MonoUs,
+    /// The latency that admission has last allowed while requests waited, and when that was.
+    pub(crate) overload: (u64, MonoUs),
     pub(crate) limits: Limits,
     pub(crate) gossip: GossipSettings,
     /// The seed for all random choices that the node makes.
@@ -161,6 +165,14 @@ impl NodeView {
     pub(crate) fn are_away(&self, now_us: MonoUs, nodes: impl Iterator<Item = NodeId>) -> bool {
         let mut nodes = nodes.peekable();
         nodes.peek().is_some() && nodes.all(|node| self.is_away(now_us, node))
+    }
+
+    /// The latency that an overload of this node explains. Zero without one.
+    ///
+    /// An owner that is no later is not slow. Hedges, hints and other proposers would only add to the load.
+    pub(crate) const fn overload_latency_us(&self) -> u64 {
+        let (latency_us, at) = self.overload;
+        if self.step_us < at + OVERLOAD_LASTS_US { latency_us } else { 0 }
     }
 
     pub(crate) const fn is_disk_stalled(&self) -> bool {

@@ -153,6 +153,8 @@ pub(crate) enum RoundAction {
     Ask { to: PaxosTarget, ask: PaxosAsk },
     /// Reply to a request, and end its operation.
     Finish { tag: Tag, reply: Reply },
+    /// Tell admission that the key of a request has a large value.
+    NoteFound { tag: Tag, bytes: usize },
     /// Fail a request as `Busy`, with the number of operations that are still running then.
     RejectBusy(Tag),
     /// Pass these requests to another owner, if this node has become too slow to be the key's proposer.

@@ -146,6 +146,21 @@ fn reads_are_hedged_later_while_requests_wait() {
 }
 
 #[test]
+fn a_write_that_times_out_while_requests_wait_gets_hints_only_for_owners_that_stay_silent() {
+    let hints = |effects: &[Effect]| effects.iter().filter(|one| matches!(one, Effect::Disk(Job::Hint(_)))).count();
+    for (answers, hinted) in [(false, 2), (true, 1)] {
+        let mut solo = node(Limits { operations_max: 1, ..Limits::default() });
+        let begun = submit(&mut solo, 1, Request { deadline_ms: Some(100), ..put("v") });
+        submit(&mut solo, 2, get());
+        assert_eq!(hints(&solo.after(100)), 0);
+        if answers {
+            acknowledge(&mut solo, &begun);
+        }
+        assert_eq!(hints(&solo.after(solo.node.view.limits.hint_after_ms)), hinted);
+    }
+}
+
+#[test]
 fn open_calls_are_promised_only_half_of_the_operations() {
     let mut solo = node(Limits { operations_max: 1_000, ..Limits::default() });
     let open = Request { part: CallPart::Opens { requests: 200 }, ..get() };
@@ -163,13 +178,33 @@ fn work_above_the_budget_starts_although_small_requests_never_cease() {
 }
 
 #[test]
+fn a_write_passes_a_read_of_its_keyspace_that_waits_for_slow_clients() {
+    let mut solo = node(Limits { operations_bytes_max: 4 * MIB, ..Limits::default() });
+    solo.feed(Input::Unwritten(4 * MIB));
+    let request = range(&solo);
+    assert_eq!(submit(&mut solo, 1, request), []);
+    assert_eq!(jobs(&submit(&mut solo, 2, put_of(key("k"), MIB))), 1);
+}
+
+#[test]
+fn a_queue_that_lacks_operations_evicts_from_the_flow_that_has_the_most_of_them() {
+    let mut solo = node(Limits { operations_max: 100, ..Limits::default() });
+    (0..100).for_each(|ticket| drop(submit(&mut solo, ticket, get())));
+    let open = Request { part: CallPart::Opens { requests: 60 }, ..get() };
+    assert_eq!(submit(&mut solo, 100, put_of(key("large"), MIB)), []);
+    assert_eq!(submit(&mut solo, 101, open.clone()), []);
+    assert_eq!(refused(&submit(&mut solo, 102, open)), [102]);
+}
+
+#[test]
 fn unwritten_answers_hold_back_large_reads_but_no_writes() {
     let mut solo = node(Limits { operations_bytes_max: 4 * MIB, ..Limits::default() });
     solo.feed(Input::Unwritten(4 * MIB));
     assert_eq!(jobs(&submit(&mut solo, 1, put_of(key("k"), MIB))), 1);
     let request = range(&solo);
     assert_eq!(submit(&mut solo, 2, request), []);
-    assert_eq!(jobs(&solo.feed(Input::Unwritten(MIB))), 1);
+    assert_eq!(solo.feed(Input::Unwritten(MIB)), [], "the page must fit twice");
+    assert_eq!(jobs(&solo.feed(Input::Unwritten(MIB / 2))), 1);
 }
 
 #[test]

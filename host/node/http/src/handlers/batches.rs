@@ -14,12 +14,14 @@ use bytes::Bytes;
 use mks_format::fault::{Fault, Reason};
 use mks_format::input;
 use mks_format::items::{self, Detail, token_text};
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::protocol::operation::OperationKind;
 use mks_proto::v1::{
     BatchIfRequest, BatchResult, GetManyRequest, GetResponse, GetResult, Item, Key, ReadOptions, batch_result,
     get_result,
 };
 use mks_runtime::net::Unread;
+use mks_runtime::security::Caller;
 use mks_runtime::service::convert::{self, check};
 use mks_runtime::service::get_many::get_many;
 use mks_runtime::service::handle::Handle;
@@ -42,8 +44,9 @@ pub(crate) async fn get(
         let keyspace = keyspace_of(uri.path(), "get")?;
         let mut params = Params::parse(query(&uri), &["r", "node_confirms", "region", "deadline_ms"])?;
         let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
-        check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Get, &keyspace).map(drop))?;
-        let keys = read_list(&handle, &headers, body, "key", |text| input::key(text, &keyspace)).await?;
+        let id = permitted(&handle, &caller, OperationKind::Get, &keyspace)?;
+        let keys =
+            read_list(&handle, &headers, body, (OperationKind::Get, id), |text| input::key(text, &keyspace)).await?;
         let got = get_many(&handle, &caller, unread, GetManyRequest { keys: keys.clone(), options }, None).await?;
         let remaining = keys.len() - got.results.len();
         let items: Vec<Value> = keys.into_iter().zip(got.results).map(got_json).collect();
@@ -66,8 +69,10 @@ pub(crate) async fn write(
         let keyspace = keyspace_of(uri.path(), "batch")?;
         let mut params = Params::parse(query(&uri), &[&["ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
         let options = Some(write_options(&mut params, &headers)?);
-        check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Put, &keyspace).map(drop))?;
-        let items = read_list(&handle, &headers, body, "item", |text| input::write(text, &keyspace)).await?;
+        let id = permitted(&handle, &caller, OperationKind::Put, &keyspace)?;
+        let items =
+            read_list(&handle, &headers, body, (OperationKind::Batch, id), |text| input::write(text, &keyspace))
+                .await?;
         let request = BatchIfRequest { items, options };
         let (reply, signer) = call_write(&handle, &caller, unread, |checker| checker.batch_if(request)).await?;
         let batch = convert::batch(&handle, reply, &signer)?;
@@ -78,16 +83,21 @@ pub(crate) async fn write(
     answer(&handle, written.await)
 }
 
-/// Reads a body that lists elements, and parses each one. `what` names an element in errors.
+/// Checks a request before its body is read.
+fn permitted(handle: &Handle, caller: &Caller, kind: OperationKind, keyspace: &str) -> Result<KeyspaceId, Fault> {
+    check(handle, caller, |checker| checker.preview().keyspace(kind, keyspace).map(|(id, _)| id))
+}
+
+/// Reads a body that lists the keys of a get or the items of a batch, and parses each one.
 async fn read_list<T>(
     handle: &Handle,
     headers: &HeaderMap,
     body: Body,
-    what: &str,
+    (kind, keyspace): (OperationKind, KeyspaceId),
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, Refusal> {
     let body = read_text(handle, headers, body, JSON_GROWTH * handle.limits.batch_bytes_max).await?;
-    let max = handle.limits.batch_items_max;
+    let (max, what) = (handle.limits.batch_items_max, if kind == OperationKind::Get { "key" } else { "item" });
     let (texts, count) = input::elements(&body, max).map_err(|error| {
         Fault::invalid(format!("the body is neither a JSON array nor JSON lines: {error}. Nothing was done"))
     })?;
@@ -98,6 +108,8 @@ async fn read_list<T>(
         )
         .into());
     }
+    // Parsing costs far more than a refusal.
+    drop(handle.count_keys(kind, keyspace, count).map_err(Fault::from)?);
     let parse = |(position, text)| {
         parse(text).map_err(|reason| Fault::invalid(format!("{what} {position}: {reason}. Nothing was done")).into())
     };

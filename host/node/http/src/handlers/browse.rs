@@ -41,7 +41,7 @@ pub(super) async fn keys(State(handle): State<Handle>, Extension(caller): Caller
             ScanRequest { keyspace: keyspace(&mut params)?, prefix, next: params.token("next")?, ..Default::default() };
         let plan = check(&handle, &caller, |checker| checker.scan(request))?;
         let Operation::List(listing) = &plan.request.operation else { return Err(Fault::wrong_answer()) };
-        let _slot = scan::enter(&handle)?;
+        let _slot = scan::enter(&handle, plan.keyspace)?;
         let reader = Reader::new(&handle, plan.keyspace)?;
         let mut search = Search::new(&reader, wanted);
         let rest = search.run(listing).await?;
@@ -73,7 +73,7 @@ pub(super) async fn versions(State(handle): State<Handle>, Extension(caller): Ca
         let request = check(&handle, &caller, |checker| checker.range(request))?;
         let Operation::List(listing) = &request.operation else { return Err(Fault::wrong_answer()) };
         // The slots bound the memory of the owners' pages.
-        let _slot = scan::enter(&handle)?;
+        let _slot = scan::enter(&handle, listing.span.keyspace)?;
         let reader = Reader::new(&handle, listing.span.keyspace)?;
         let Comparison { owners, items, rest } = versions::compare(&reader, listing).await?;
         let next = token_text(&handle.signer(&request).next_page_token(rest.as_ref()));

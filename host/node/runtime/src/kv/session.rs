@@ -193,10 +193,7 @@ impl<I> Session<I> {
     fn stop(&mut self) {
         self.inbound = None;
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
-            let fault =
-                Fault::new(Reason::Busy, "this node is stopping. This attempt changed nothing; ask another node")
-                    .with_cause(ErrorCause::Stopping);
-            self.ready.push_back((convert::session_fault(id, fault), None));
+            self.ready.push_back((convert::session_fault(id, Fault::stopping()), None));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Limits the total memory of partly received requests. Each request also has its own size limit, but thousands of
 //! connections together could still exhaust the memory.
 
+use super::lanes::{LANES, Lane, SharedLimit};
 use mks_format::fault::{Fault, Reason};
 use mks_logic::admission::{BYTES_PER_COST, SMALL_BYTES, Started, WRITE_SLACK_US, Window};
 use mks_logic::model::time::MonoUs;
@@ -22,15 +23,19 @@ pub struct BufferBudget {
     pub(super) bytes_max: usize,
     /// The number of bytes that incoming requests occupy or have reserved.
     pub(super) bytes: AtomicUsize,
-    /// This lock orders the uploads that wait for memory: first come, first served.
+    /// These locks order the uploads that wait for memory. The first one of each lane waits for `uploads`, so the lanes
+    /// take turns.
+    lanes: [Mutex<()>; LANES],
     uploads: Mutex<()>,
     /// Lets only as many uploads run as the node answers without a long queue. Others would be read in vain.
     window: parking_lot::Mutex<Window>,
     created: Instant,
     /// Wakes the first waiting upload.
     released: Notify,
-    /// The bytes that the clients of waiting uploads can have sent into the buffers of HTTP/2.
-    pub(super) waiting_bytes: AtomicUsize,
+    /// The announced length of the uploads that wait on HTTP/2 connections.
+    pub(super) waiting_bytes: Arc<SharedLimit>,
+    /// The requests that were refused for lack of this memory, and that no metric has counted yet.
+    refusals: AtomicU64,
     /// The response bytes that clients have not read yet, for each memory pool ([`super::Pool`]).
     pub(super) unread: [AtomicUsize; 2],
     /// This lock orders the scans and watches that are waiting for memory: first come, first served.
@@ -49,14 +54,32 @@ impl BufferBudget {
             bytes: AtomicUsize::new(0),
             unread: Default::default(),
             waiters: Mutex::new(()),
+            lanes: std::array::from_fn(|_| Mutex::new(())),
             uploads: Mutex::new(()),
             window: parking_lot::Mutex::new(Window::new(2 * UPLOAD_COST_MAX, WRITE_SLACK_US)),
             created: Instant::now(),
             released: Notify::new(),
-            waiting_bytes: AtomicUsize::new(0),
+            waiting_bytes: Arc::default(),
+            refusals: AtomicU64::new(0),
             freed: Default::default(),
             connections: AtomicU64::new(0),
         })
+    }
+
+    /// How much of its `timeout` an upload can spend before it is read.
+    pub(super) fn spare(&self, timeout: Duration) -> Duration {
+        Duration::from_micros(self.window.lock().spare_us(timeout.as_micros() as u64))
+    }
+
+    /// Counts a request that gets no memory, and returns its error.
+    pub(super) fn refuse(&self, message: impl Into<String>) -> Fault {
+        self.refusals.fetch_add(1, Ordering::Relaxed);
+        Fault::new(Reason::Busy, message)
+    }
+
+    /// The number of refusals since the last call.
+    pub(crate) fn take_refusals(&self) -> u64 {
+        self.refusals.swap(0, Ordering::Relaxed)
     }
 
     fn micros(&self, at: Instant) -> MonoUs {
@@ -68,6 +91,7 @@ impl BufferBudget {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Upload {
     pub(super) bytes: usize,
+    pub(super) lane: Lane,
     /// When its client gives up, if the message is a whole request. It then counts in the window of uploads.
     pub(super) deadline: Option<Instant>,
 }
@@ -87,13 +111,13 @@ impl BudgetShare {
 
     /// Reserves the memory of an upload at once, if it may begin and no other upload waits.
     pub(super) fn try_reserve(budget: &Arc<BufferBudget>, upload: Upload) -> Option<Self> {
-        let _first_in_line = budget.uploads.try_lock().ok()?;
+        let _first_in_line = (budget.lanes[upload.lane.0].try_lock().ok()?, budget.uploads.try_lock().ok()?);
         Self::if_free(budget, upload)
     }
 
-    /// Reserves the memory of an upload after all uploads that have asked earlier.
+    /// Reserves the memory of an upload after the earlier uploads of its lane.
     pub(super) async fn reserve(budget: &Arc<BufferBudget>, upload: Upload) -> Self {
-        let _first_in_line = budget.uploads.lock().await;
+        let _first_in_line = (budget.lanes[upload.lane.0].lock().await, budget.uploads.lock().await);
         loop {
             if let Some(share) = Self::if_free(budget, upload) {
                 return share;
@@ -104,10 +128,10 @@ impl BudgetShare {
 
     /// Reserves `bytes` out of turn and outside the window, if they are free.
     pub(super) fn take_free(budget: &Arc<BufferBudget>, bytes: usize) -> Option<Self> {
-        Self::if_free(budget, Upload { bytes, deadline: None })
+        Self::if_free(budget, Upload { bytes, lane: Lane::default(), deadline: None })
     }
 
-    fn if_free(budget: &Arc<BufferBudget>, Upload { bytes, deadline }: Upload) -> Option<Self> {
+    fn if_free(budget: &Arc<BufferBudget>, Upload { bytes, deadline, .. }: Upload) -> Option<Self> {
         let (mut window, now) = (budget.window.lock(), budget.micros(Instant::now()));
         window.advance(now);
         let fits = budget.bytes.load(Ordering::Relaxed).saturating_add(bytes) <= budget.bytes_max;
@@ -155,7 +179,7 @@ impl BudgetShare {
             "incoming requests hold {held} bytes of memory on this node, the limit is {limit}. This attempt changed \
              nothing; try again"
         );
-        Err(Fault::new(Reason::Busy, message))
+        Err(self.budget.refuse(message))
     }
 
     /// Releases the request's reserved memory beyond `bytes`.

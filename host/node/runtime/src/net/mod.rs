@@ -4,6 +4,7 @@
 mod pieces;
 mod files;
 mod authority;
+mod lanes;
 mod budget;
 mod upload;
 mod unread;
@@ -12,7 +13,7 @@ mod oversize;
 mod spare;
 mod call_limits;
 mod services;
-mod turns;
+mod incoming;
 mod serve;
 
 pub use budget::{BudgetShare, BufferBudget};
@@ -20,6 +21,8 @@ pub(crate) use call_limits::{CallBegan, parse_timeout};
 pub use call_limits::{CallLimits, INSTALL_TIMEOUT, RESTORE_BYTES_MAX};
 pub(crate) use files::explain_full;
 pub use files::{files_max, store_files_max};
+pub(crate) use lanes::SharedLimit;
+pub use lanes::{Lane, Portion};
 pub use outgoing::Outgoing;
 pub(crate) use oversize::OversizedMessages;
 pub use serve::{PortOptions, serve_routes};
@@ -34,11 +37,9 @@ use socket2::{SockRef, TcpKeepalive};
 use spare::SpareConnections;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -215,64 +216,6 @@ pub async fn linger(mut stream: Stream) {
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// A stream that first returns `head`, the bytes that were already read from the inner stream, and then the rest of
-/// that stream. The callback `change` may modify the bytes before they are returned.
-#[derive(Debug)]
-pub(crate) struct Rewound<S, F, const N: usize> {
-    head: [u8; N],
-    given: usize,
-    stream: S,
-    change: F,
-}
-
-impl<S, F, const N: usize> Rewound<S, F, N> {
-    pub(crate) const fn new(head: [u8; N], stream: S, change: F) -> Self {
-        Self { head, given: 0, stream, change }
-    }
-}
-
-impl<S: AsyncRead + Unpin, F: FnMut(&mut [u8]) + Unpin, const N: usize> AsyncRead for Rewound<S, F, N> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { head, given, stream, change } = &mut *self;
-        let before = buf.filled().len();
-        if *given == N {
-            ready!(Pin::new(stream).poll_read(cx, buf))?;
-        } else {
-            let count = buf.remaining().min(N - *given);
-            buf.put_slice(&head[*given..*given + count]);
-            *given += count;
-        }
-        change(&mut buf.filled_mut()[before..]);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin, F: Unpin, const N: usize> AsyncWrite for Rewound<S, F, N> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -296,20 +239,5 @@ mod tests {
         assert_eq!(nodelay.recv().await, Some(true));
         stop.send(true).unwrap();
         server.await.unwrap();
-    }
-
-    #[tokio::test]
-    async fn a_rewound_stream_replays_its_head_and_transforms_all_bytes() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (mut stream, _) = listener.accept().await.unwrap();
-        client.write_all(b"headtail").await.unwrap();
-        client.shutdown().await.unwrap();
-        let mut head = [0; 4];
-        stream.read_exact(&mut head).await.unwrap();
-        let mut all = Vec::new();
-        let shout = |bytes: &mut [u8]| bytes.make_ascii_uppercase();
-        Rewound::new(head, stream, shout).read_to_end(&mut all).await.unwrap();
-        assert_eq!(all, b"HEADTAIL");
     }
 }

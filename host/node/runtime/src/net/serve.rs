@@ -5,13 +5,13 @@ use super::budget::BufferBudget;
 use super::call_limits::{
     CallBegan, CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS, parse_timeout,
 };
+use super::incoming::{CLIENT_TURN_BYTES, IncomingStream, ReadTurns};
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
-use super::turns::{CLIENT_TURN_BYTES, Turns};
 use super::unread::Unread;
 use super::upload::{CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
-use crate::net::{self, Admission, Rewound, Stopping};
+use crate::net::{self, Admission, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
 use futures_util::future::BoxFuture;
@@ -170,9 +170,9 @@ impl Server {
             Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
-        let turns = Turns::new(if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES });
-        let stream = turns.limit(CorkedStream::new(stream));
-        let io = TokioIo::new(Rewound::new(head, stream, move |bytes: &mut [u8]| authorities.pass(bytes)));
+        let turns = ReadTurns::new(if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES });
+        let pass = move |bytes: &mut [u8]| authorities.pass(bytes);
+        let io = TokioIo::new(IncomingStream::new(&head, CorkedStream::new(stream), &turns, pass));
         let connection = protocol(port).serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {
@@ -450,7 +450,8 @@ mod tests {
         // After the prepared frames, the simulated client stays connected but sends nothing.
         let (silence, _client) = tokio::io::duplex(1);
         let io = tokio::io::join((&bytes[..]).chain(silence), tokio::io::sink());
-        let io = TokioIo::new(Rewound::new(PREFACE, io, move |bytes: &mut [u8]| authorities.pass(bytes)));
+        let pass = move |bytes: &mut [u8]| authorities.pass(bytes);
+        let io = TokioIo::new(IncomingStream::new(&PREFACE, io, &ReadTurns::new(usize::MAX), pass));
         let (sender, mut served) = tokio::sync::mpsc::unbounded_channel();
         let service = service_fn(move |_| {
             let _ = sender.send(());

@@ -6,7 +6,7 @@
 //! - While a memory pool is more than half full, connections whose clients have stopped reading are closed.
 
 use super::budget::BufferBudget;
-use mks_format::fault::{Fault, Reason};
+use mks_format::fault::Fault;
 use mks_format::version::{current_bytes, current_values};
 use mks_logic::admission::SMALL_BYTES;
 use mks_logic::model::id::NodeId;
@@ -25,6 +25,8 @@ const PARTS: usize = 4;
 /// The memory that a scan or watch reserves for a page whose size is not yet known. It equals the default size limit of
 /// a value.
 const PAGE_BYTES: usize = 4 << 20;
+/// An answer of this size takes little more memory than its refusal, so the answers of other clients never prevent it.
+const TINY_BYTES: usize = 4 << 10;
 /// A connection counts as stalled if a chunk of a response has waited this long to be written to the socket.
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
@@ -93,7 +95,7 @@ impl Unread {
     /// Reserves memory for the values in `reply`, until the reservation is dropped.
     ///
     /// # Errors
-    /// [`Reason::Busy`] if memory is short, and the caller must then drop the reply. Never fails for a write, because
+    /// `BUSY` if memory is short, and the caller must then drop the reply. Never fails for a write, because
     /// the client must learn whether it took effect. Its failed conditions lose their current values instead.
     pub fn hold(self: Arc<Self>, reply: &mut Reply) -> Result<Reservation, Fault> {
         let read_bytes = reply.as_ref().map_or(0, Answer::read_bytes);
@@ -227,9 +229,13 @@ impl Reservation {
         let budget = &self.unread.budget;
         let (own, all) = self.unread.used(self.pool);
         let small = self.bytes <= SMALL_BYTES;
-        let pool_max = if small { budget.bytes_max.saturating_mul(2) } else { budget.bytes_max };
+        // Beside other answers, a large one leaves as much free as it takes. Smaller ones then find room.
+        let left_free = self.bytes.min(all.saturating_sub(self.bytes));
+        let pool_max =
+            if small { budget.bytes_max.saturating_mul(2) } else { budget.bytes_max.saturating_sub(left_free) };
         let part = budget.bytes_max / PARTS;
-        let (who, held, limit) = if all > pool_max {
+        let is_tiny = self.bytes <= TINY_BYTES && own <= part;
+        let (who, held, limit) = if all > pool_max && !is_tiny {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
             // The connection is over its memory limit. One large response may exceed the limit, but only if no others
@@ -242,7 +248,7 @@ impl Reservation {
             "answers that {who} not read yet hold {held} bytes of memory on this node, the limit is {limit}. Read \
              them first, or ask for less at once"
         );
-        Err(Fault::new(Reason::Busy, message))
+        Err(budget.refuse(message))
     }
 }
 
@@ -257,6 +263,7 @@ mod tests {
     use super::*;
     use futures_util::{FutureExt as _, StreamExt as _};
     use hyper::body::Body as _;
+    use mks_format::fault::Reason;
 
     fn answer(bytes: usize) -> Reply {
         Ok(Answer::Viewed { answer: Some(vec![7; bytes].into()), revision: None, expires_ms: 0 })
@@ -273,11 +280,13 @@ mod tests {
         assert!(refused.message.contains("this client has"), "{refused}");
         assert!(slow.available() < client().available());
 
-        let mut others: Vec<_> = (0..6).map(|_| client().hold(&mut large).expect("other clients get memory")).collect();
+        let mut others: Vec<_> = (0..5).map(|_| client().hold(&mut large).expect("other clients get memory")).collect();
         let refused = client().hold(&mut large).unwrap_err();
         assert!(refused.message.contains("clients have"), "{refused}");
         others.push(slow.hold(&mut answer(SMALL_BYTES)).expect("small responses are accepted"));
         client().hold(&mut answer(0)).expect("an empty response needs no memory");
+        others.push(Reservation::new(client(), Pool::Answers, 100 * SMALL_BYTES));
+        assert_eq!([TINY_BYTES, SMALL_BYTES].map(|bytes| client().hold(&mut answer(bytes)).is_ok()), [true, false]);
         drop((first, others));
         assert_eq!(client().used(Pool::Answers), (0, 0));
     }

@@ -4,10 +4,11 @@
 //! charged as it arrives, concurrent uploads would all get a part of the memory, and none would finish.
 
 use super::budget::{BudgetShare, BufferBudget, Upload};
+use super::lanes::{Lane, Portion};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body, Frame, SizeHint};
-use mks_format::fault::{Fault, Reason};
+use mks_format::fault::Fault;
 use mks_logic::admission::SMALL_BYTES;
 use parking_lot::Mutex;
 use std::error::Error;
@@ -23,7 +24,7 @@ pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// How long a client is taken to wait, unless it names a shorter time.
 const CLIENT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// An upload waits for its client's timeout divided by this at most, so that enough time is left to serve it.
+/// An upload waits at most for the time that it can spare, divided by this. It may have to wait for its grant too.
 const WAIT_DIVISOR: u32 = 4;
 /// An upload loses the rest of its reservation if less than [`PROGRESS_BYTES_MIN`] arrive in this time. Otherwise a few
 /// silent clients could stop all large requests. Its further chunks are charged as they arrive.
@@ -35,8 +36,8 @@ const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The uploads of one HTTP/2 connection that wait for memory.
 ///
-/// Their clients can each send one stream window. That must neither fill the node's memory, nor the window of the
-/// connection, which the other calls need.
+/// Their clients can each send one stream window. That must not fill the window of the connection, which the other
+/// calls need. The waiting uploads of all connections may fill the budget once; later ones would wait in vain.
 #[derive(Debug, Default)]
 pub(super) struct WaitingUploads {
     bytes: AtomicUsize,
@@ -45,24 +46,24 @@ pub(super) struct WaitingUploads {
 /// Counts the unread bytes of one waiting upload until it is dropped.
 struct UnreadUpload {
     connection: Arc<WaitingUploads>,
-    budget: Arc<BufferBudget>,
-    bytes: usize,
+    /// What its client can send meanwhile.
+    sent: usize,
+    _place_in_line: Portion,
 }
 
 impl UnreadUpload {
-    fn new(connection: Arc<WaitingUploads>, budget: Arc<BufferBudget>, left: usize) -> Option<Self> {
-        let bytes = left.min(STREAM_WINDOW_BYTES as usize);
-        let [own, all] = [&connection.bytes, &budget.waiting_bytes].map(|sum| sum.fetch_add(bytes, Ordering::Relaxed));
-        let fits = own + bytes <= (CONNECTION_WINDOW_BYTES - STREAM_WINDOW_BYTES) as usize && all < budget.bytes_max;
-        fits.then_some(Self { connection, budget, bytes })
+    fn new(connection: Arc<WaitingUploads>, budget: &BufferBudget, upload: Upload) -> Option<Self> {
+        let place = budget.waiting_bytes.take(upload.lane, upload.bytes, budget.bytes_max)?;
+        let sent = upload.bytes.min(STREAM_WINDOW_BYTES as usize);
+        let all = connection.bytes.fetch_add(sent, Ordering::Relaxed) + sent;
+        let fits = all <= (CONNECTION_WINDOW_BYTES - STREAM_WINDOW_BYTES) as usize;
+        fits.then_some(Self { connection, sent, _place_in_line: place })
     }
 }
 
 impl Drop for UnreadUpload {
     fn drop(&mut self) {
-        for sum in [&self.connection.bytes, &self.budget.waiting_bytes] {
-            sum.fetch_sub(self.bytes, Ordering::Relaxed);
-        }
+        self.connection.bytes.fetch_sub(self.sent, Ordering::Relaxed);
     }
 }
 
@@ -86,10 +87,11 @@ pub struct MeteredBody<B> {
     body: B,
     share: BudgetShare,
     framing: Framing,
+    /// The lane of the current message.
+    lane: Lane,
     timer: MessageTimer,
     /// `None` for HTTP/1, where unread bytes stay in the socket.
     connection: Option<Arc<WaitingUploads>>,
-    wait_max: Duration,
     /// How long the client waits for its answer.
     client_timeout: Duration,
     /// Whether the current message has had its turn.
@@ -104,8 +106,10 @@ pub struct MeteredBody<B> {
 
 impl<B> MeteredBody<B> {
     /// Wraps the body of an HTTP/1 request that has announced its `length`.
-    pub fn of_length(body: B, budget: Arc<BufferBudget>, length: usize) -> Self {
-        Self::new(body, budget, Framing { head: Framing::HEAD_BYTES, left: length, received: 0 })
+    pub fn of_length(body: B, budget: Arc<BufferBudget>, length: usize, lane: Lane) -> Self {
+        let mut metered = Self::new(body, budget, Framing { head: Framing::HEAD_BYTES, left: length, received: 0 });
+        metered.lane = lane;
+        metered
     }
 
     /// Wraps the body of a gRPC call. `timeout` limits the wait for the rest of a partly received message, and
@@ -121,7 +125,6 @@ impl<B> MeteredBody<B> {
         metered.timer.timeout = timeout;
         metered.connection = Some(connection);
         metered.client_timeout = client_timeout.map_or(CLIENT_TIMEOUT_MAX, |timeout| timeout.min(CLIENT_TIMEOUT_MAX));
-        metered.wait_max = metered.client_timeout / WAIT_DIVISOR;
         metered
     }
 
@@ -130,9 +133,9 @@ impl<B> MeteredBody<B> {
             body,
             share: BudgetShare::new(budget),
             framing,
+            lane: Lane::default(),
             timer: MessageTimer { timeout: None, sleep: None },
             connection: None,
-            wait_max: CLIENT_TIMEOUT_MAX / WAIT_DIVISOR,
             client_timeout: CLIENT_TIMEOUT_MAX,
             had_turn: false,
             turn: None,
@@ -151,13 +154,13 @@ impl<B> MeteredBody<B> {
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Fault>> {
         let Some(left) = self.framing.left_if_large().filter(|_| !self.had_turn) else { return Poll::Ready(Ok(())) };
         let deadline = self.keeper.is_some().then(|| Instant::now() + self.client_timeout);
-        let (budget, upload) = (&self.share.budget, Upload { bytes: left, deadline });
+        let (budget, upload) = (&self.share.budget, Upload { bytes: left, lane: self.lane, deadline });
         let reserved = match &mut self.turn {
             Some(turn) => ready!(turn.as_mut().poll(cx)),
             None if self.share.bytes + left > budget.bytes_max => None,
             None if let Some(share) = BudgetShare::try_reserve(budget, upload) => Some(share),
             None => {
-                let turn = wait_for_turn(Arc::clone(budget), self.connection.clone(), upload, self.wait_max);
+                let turn = wait_for_turn(Arc::clone(budget), self.connection.clone(), upload, self.client_timeout);
                 ready!(self.turn.insert(Box::pin(turn)).as_mut().poll(cx))
             }
         };
@@ -165,7 +168,7 @@ impl<B> MeteredBody<B> {
         let mut reserved = reserved.ok_or_else(|| {
             let message = "this node is busy with other large requests. This attempt changed \
                            nothing; try again later, or send fewer at once";
-            Fault::new(Reason::Busy, message)
+            self.share.budget.refuse(message)
         })?;
         self.prepaid += reserved.bytes;
         self.share.absorb(&mut reserved);
@@ -187,9 +190,12 @@ impl<B> MeteredBody<B> {
     }
 
     fn charge(&mut self, data: &[u8]) -> Result<(), Fault> {
+        let begins_message = self.framing.head == 0;
         if self.framing.pass(data) {
             (self.timer.sleep, self.progress, self.had_turn) = (None, None, false);
             self.share.note_received();
+        } else if begins_message {
+            self.lane = Lane::of_message(data.get(Framing::HEAD_BYTES..).unwrap_or_default());
         }
         let unpaid = data.len().saturating_sub(self.prepaid);
         self.prepaid = self.prepaid.saturating_sub(data.len());
@@ -205,15 +211,15 @@ async fn wait_for_turn(
     budget: Arc<BufferBudget>,
     connection: Option<Arc<WaitingUploads>>,
     upload: Upload,
-    wait_max: Duration,
+    client_timeout: Duration,
 ) -> Option<BudgetShare> {
-    let unread = connection.map(|connection| UnreadUpload::new(connection, Arc::clone(&budget), upload.bytes));
+    let unread = connection.map(|connection| UnreadUpload::new(connection, &budget, upload));
     if matches!(unread, Some(None)) {
         return BudgetShare::take_free(&budget, upload.bytes);
     }
-    match timeout(wait_max, BudgetShare::reserve(&budget, upload)).await {
+    match timeout(budget.spare(client_timeout) / WAIT_DIVISOR, BudgetShare::reserve(&budget, upload)).await {
         Ok(share) => Some(share),
-        Err(_) if wait_max * WAIT_DIVISOR < CLIENT_TIMEOUT_MAX => None,
+        Err(_) if client_timeout < CLIENT_TIMEOUT_MAX => None,
         Err(_) => BudgetShare::take_free(&budget, upload.bytes),
     }
 }
@@ -394,7 +400,7 @@ mod tests {
     /// An upload of `bytes` on `connection`, of which the node has read the length.
     fn announced(budget: &Arc<BufferBudget>, connection: &Arc<WaitingUploads>, bytes: usize) -> MeteredBody<Pieces> {
         let mut body = metered(budget, &message(bytes), 16 << 10);
-        (body.connection, body.wait_max) = (Some(Arc::clone(connection)), Duration::from_secs(3_600));
+        (body.connection, body.client_timeout) = (Some(Arc::clone(connection)), Duration::from_secs(3_600));
         read(&mut body).unwrap().unwrap();
         body
     }
@@ -415,12 +421,13 @@ mod tests {
         for mut body in [second, third] {
             while read(&mut body).transpose().unwrap().is_some() {}
         }
-        assert_eq!([&budget.bytes, &budget.waiting_bytes].map(|sum| sum.load(Ordering::Relaxed)), [0, 0]);
+        assert_eq!([budget.bytes.load(Ordering::Relaxed), budget.waiting_bytes.taken()], [0, 0]);
     }
 
     #[tokio::test]
     async fn waiting_uploads_leave_a_part_of_their_connection_window_free() {
-        let (budget, connection) = (BufferBudget::new(5 << 20), Arc::default());
+        let (budget, connection) = (BufferBudget::new(14 << 20), Arc::default());
+        let _running = BudgetShare::take_free(&budget, 9 << 20);
         let mut bodies = [(); 5].map(|()| announced(&budget, &connection, 3 << 20));
         assert_eq!(bodies[..4].iter_mut().map(waits).collect::<Vec<_>>(), [false, true, true, true]);
         let refused = read(&mut bodies[4]).unwrap().unwrap_err();
@@ -430,14 +437,37 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_as_many_uploads_wait_as_the_budget_holds() {
+        let budget = BufferBudget::new(5 << 20);
+        let mut bodies = [(); 4].map(|()| announced(&budget, &Arc::default(), 3 << 20));
+        assert_eq!(bodies[..3].iter_mut().map(waits).collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(mks_proto::detail_of(&read(&mut bodies[3]).unwrap().unwrap_err()).unwrap().reason, "BUSY");
+        assert_eq!(budget.take_refusals(), 1);
+    }
+
+    #[tokio::test]
+    async fn an_upload_of_another_lane_waits_for_only_one_of_a_flood() {
+        let budget = BufferBudget::new(3 << 20);
+        let running = BudgetShare::take_free(&budget, 3 << 20);
+        let in_lane = |lane| {
+            let body = Pieces::of(&vec![7; 1 << 20], 16 << 10);
+            MeteredBody::of_length(body, Arc::clone(&budget), 1 << 20, Lane(lane))
+        };
+        let mut bodies = [0, 0, 0, 0, 1].map(in_lane);
+        assert!(bodies.iter_mut().all(waits));
+        drop(running);
+        assert_eq!(bodies.each_mut().map(waits), [false, true, true, true, false]);
+    }
+
+    #[tokio::test]
     async fn a_silent_client_loses_its_reservation() {
         let budget = BufferBudget::new(15 * SMALL_BYTES);
-        let mut silent = MeteredBody::of_length(Stalled(None), Arc::clone(&budget), 10 * SMALL_BYTES);
+        let mut silent = MeteredBody::of_length(Stalled(None), Arc::clone(&budget), 10 * SMALL_BYTES, Lane(0));
         assert!(futures_util::FutureExt::now_or_never(next(&mut silent)).is_none());
         assert_eq!(budget.bytes.load(Ordering::Relaxed), 10 * SMALL_BYTES);
         tokio::select! {
             _ = next(&mut silent) => panic!("the silent client keeps its reservation"),
-            _ = BudgetShare::reserve(&budget, Upload { bytes: 10 * SMALL_BYTES, deadline: None }) => {}
+            _ = BudgetShare::reserve(&budget, Upload { bytes: 10 * SMALL_BYTES, lane: Lane(0), deadline: None }) => {}
         }
     }
 

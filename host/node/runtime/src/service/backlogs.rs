@@ -1,13 +1,15 @@
 //! Shares the event loop's long queues with the pipelined sessions, so that these refuse their excess cheaply.
 //!
-//! Passing a get to the event loop and back costs about a third of serving it.
+//! A request that the event loop refuses has already taken two queues, a ticket and a token signer.
 
+use crate::net::SharedLimit;
 use mks_logic::admission::Backlog;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::MonoUs;
 use mks_logic::node::Node;
 use mks_logic::protocol::request::Request;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Debug, Default)]
@@ -16,6 +18,8 @@ pub struct Backlogs {
     has_any: AtomicBool,
     /// Each backlog, with the number of requests that it has refused since the last update.
     known: Mutex<Vec<(Backlog, u64)>>,
+    /// The keys of the large calls that were decoded, and have not been answered.
+    pub(super) keys: Arc<SharedLimit>,
 }
 
 impl Backlogs {

@@ -36,6 +36,7 @@ pub async fn get_many(
     let begun = Instant::now();
     // A call that is refused must cost little, so its other keys are checked only in its turn.
     let first = check(handle, caller, |checker| checker.within(timeout).first_of_many(&request))?;
+    let _keys = handle.count_keys(first.operation.kind(), first.operation.first_keyspace(), request.keys.len())?;
     let _turn = handle.open(&first, request.keys.len(), None).await?;
     let gets = check(handle, caller, |checker| checker.within(timeout).get_many(request))?;
     let mut session = session_at_home(&handle.state.load(), handle.node, &first);

@@ -1,6 +1,6 @@
 //! The [`Handle`] through which the gRPC and HTTP handlers send requests to the event loop and read the node's state.
 
-use crate::net::BufferBudget;
+use crate::net::{BufferBudget, Portion};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Tracer};
 use crate::security::Security;
@@ -18,12 +18,13 @@ use mks_epoch_log::{Behind, EpochLog, ProposeError};
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::{TokenSigner, Tokens};
 use mks_logic::cluster::{Applied, Entry, State};
-use mks_logic::model::id::{NodeId, PartitionId};
+use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::operation::OperationKind;
 use mks_logic::protocol::request::{CallPart, Request};
 use mks_os::lifecycle::Lifecycle;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
@@ -35,6 +36,11 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How long the answer to a committed change waits for the event loop. Only a stopping node takes this long.
 const EVENT_LOOP_WAIT: Duration = Duration::from_secs(5);
+
+/// A call with more keys than this takes much more memory once it is decoded than its connection does.
+const FEW_KEYS_MAX: usize = 16;
+/// Large calls may have this many times `limits.operations_max` keys: running, waiting, and on their way to the queue.
+const DECODED_KEYS_FACTOR: usize = 3;
 
 /// The progress of a repair. Its last message has no comparisons `left`.
 pub type RepairStream = BoxStream<'static, Result<RepairProgress, tonic::Status>>;
@@ -228,10 +234,33 @@ impl Handle {
     /// Sends a request to the event loop and waits for the reply, like [`Self::call`]. The request is traced under the
     /// span `trace`.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
+        let Request { operation, part, .. } = &request;
+        let keys = if *part == CallPart::Whole { operation.count() } else { 0 };
+        let _keys = self.count_keys(operation.kind(), operation.first_keyspace(), keys)?;
         let (sender, receiver) = oneshot::channel();
         let shutdown_error = self.shutdown_error(&request);
         self.submit(Call { request, waiter: Waiter::One(sender), trace });
         receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
+    }
+
+    /// Counts the `keys` of a large call until the result is dropped. Thousands of connections could otherwise decode
+    /// calls faster than the event loop refuses them.
+    pub fn count_keys(
+        &self,
+        kind: OperationKind,
+        keyspace: KeyspaceId,
+        keys: usize,
+    ) -> Result<Option<Portion>, OpError> {
+        if keys <= FEW_KEYS_MAX {
+            return Ok(None);
+        }
+        let max = DECODED_KEYS_FACTOR * self.limits.operations_max;
+        self.backlogs.keys.take(keyspace.into(), keys, max).map(Some).ok_or_else(|| {
+            let busy = OpError::Busy { operations: max as u64 };
+            self.metrics.reply(kind, &Err(busy.clone()), 0);
+            self.metrics.shed(1);
+            busy
+        })
     }
 
     /// Waits for the turn of a call that will make as many `requests` like `first`. `timeout` is the transport's limit.

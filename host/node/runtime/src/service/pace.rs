@@ -1,11 +1,13 @@
 //! Limits the number of concurrent scans and watches on a node, and throttles their reads.
 
+use crate::net::{Lane, Portion, SharedLimit};
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::limits::Limits;
 use mks_pacing::TokenBucket;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 /// The burst allowance of the read rate limiter. A scan may run ahead of its rate by this much time without pausing.
@@ -17,7 +19,6 @@ const READ_AHEAD_DIVISOR: usize = 4;
 #[derive(Debug)]
 pub struct StreamLimits {
     slots: Slots,
-    slots_max: usize,
     watched: Slots,
     read_ahead: Slots,
     throttle: Throttle,
@@ -25,25 +26,30 @@ pub struct StreamLimits {
 
 #[derive(Debug)]
 struct Slots {
-    free: Arc<Semaphore>,
+    max: usize,
+    taken: Arc<SharedLimit>,
     refused: Arc<Notify>,
 }
 
 impl Slots {
-    fn new(count: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(count)), refused: Arc::default() }
+    fn new(max: usize) -> Self {
+        Self { max, taken: Arc::default(), refused: Arc::default() }
     }
 
-    fn take(&self, count: u32) -> Option<Slot> {
-        let taken = Arc::clone(&self.free).try_acquire_many_owned(count).inspect_err(|_| self.refused.notify_waiters());
-        Some(Slot { _taken: taken.ok()?, refused: Arc::clone(&self.refused) })
+    fn take(&self, lane: Lane, count: usize) -> Option<Slot> {
+        // A portion may begin just below the limit, but all slots must be free.
+        let Some(taken) = self.taken.take(lane, count, (self.max + 1).saturating_sub(count)) else {
+            self.refused.notify_waiters();
+            return None;
+        };
+        Some(Slot { _taken: taken, refused: Arc::clone(&self.refused) })
     }
 }
 
-/// A semaphore permit for one of the node's limited number of concurrent scans or watches. Released on drop.
+/// One of the node's limited number of concurrent scans or watches. Released on drop.
 #[derive(Debug)]
 pub struct Slot {
-    _taken: OwnedSemaphorePermit,
+    _taken: Portion,
     refused: Arc<Notify>,
 }
 
@@ -62,26 +68,26 @@ impl StreamLimits {
         let watched = Slots::new(limits.watched_partitions_max);
         let pages = limits.operations_bytes_max / limits.page_bytes_max.max(1);
         let read_ahead = Slots::new(pages.min(limits.operations_max).min(limits.disk_jobs_max) / READ_AHEAD_DIVISOR);
-        Arc::new(Self { slots, slots_max: limits.scans_max, watched, read_ahead, throttle: Throttle::new(rate) })
+        Arc::new(Self { slots, watched, read_ahead, throttle: Throttle::new(rate) })
     }
 
     /// Reserves one of the node's slots for concurrent scans.
     ///
     /// # Errors
-    /// If all slots are taken. The error is the total number of slots.
-    pub fn enter(&self) -> Result<Slot, usize> {
-        self.slots.take(1).ok_or(self.slots_max)
+    /// If all slots are taken, and `keyspace` has its share of them. The error is the number of slots.
+    pub fn enter(&self, keyspace: KeyspaceId) -> Result<Slot, usize> {
+        self.slots.take(keyspace.into(), 1).ok_or(self.slots.max)
     }
 
     /// Admits a watch of `partitions` partitions. `None` if that would exceed the node's limit on watched partitions.
     #[must_use]
     pub fn watch(&self, partitions: u32) -> Option<Slot> {
-        self.watched.take(partitions)
+        self.watched.take(Lane::default(), partitions as usize)
     }
 
     /// Admits the early read of one page. `None` if the node's scans read enough pages ahead already.
     pub(crate) fn read_ahead(&self) -> Option<Slot> {
-        self.read_ahead.take(1)
+        self.read_ahead.take(Lane::default(), 1)
     }
 
     /// The read rate limiter that is shared by all scans, and by all watches that reread their keys to catch up.
@@ -138,9 +144,10 @@ mod tests {
     #[test]
     fn a_slot_is_released_when_its_scan_ends() {
         let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
-        let slot = scans.enter().expect("the first scan gets a slot");
-        assert_eq!(scans.enter().err(), Some(1));
+        let slot = scans.enter(KeyspaceId(1)).expect("the first scan gets a slot");
+        assert_eq!(scans.enter(KeyspaceId(1)).err(), Some(1));
+        assert!(scans.enter(KeyspaceId(2)).is_ok(), "another keyspace is not refused");
         drop(slot);
-        assert!(scans.enter().is_ok());
+        assert!(scans.enter(KeyspaceId(1)).is_ok());
     }
 }

@@ -163,7 +163,7 @@ async fn a_node_serves_at_most_scans_max_scans() {
     let limits = Limits { scans_max: 1, ..Limits::default() };
     let node =
         FakeNode::start_with(|handle| handle.scans = mks_runtime::service::pace::StreamLimits::new(&limits)).await;
-    let place = node.handle.scans.enter().unwrap();
+    let place = node.handle.scans.enter(node.handle.state.load().keyspace("default").unwrap().0).unwrap();
     let mut kv = node.kv().await;
     assert_eq!(reason(kv.scan(ScanRequest::default()).await.unwrap_err()).0, "BUSY");
     drop(place);

@@ -124,7 +124,7 @@ impl Node {
         let has_skipped_ring = changes > before.changes + 1;
         if self.claims.ring.digest != digest || has_skipped_ring {
             self.claims.ring = CurrentRing { digest, since_us: now.mono_us, first_epoch: epoch };
-            self.grants.note_former_ring(before, now.mono_us);
+            self.claimed_ids.note_former_ring(before, now.mono_us);
         }
     }
 

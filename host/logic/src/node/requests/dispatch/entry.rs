@@ -40,6 +40,9 @@ impl Node {
                 self.reply(step, waiter, Err(error));
             }
         }
+        if self.admission.waiting() > 0 {
+            self.view.overload = (self.admission.usual_latency_max_us(), step.now.mono_us);
+        }
     }
 
     fn check_now(&mut self, waiter: Waiter, request: &mut Request) -> Result<(), OpError> {

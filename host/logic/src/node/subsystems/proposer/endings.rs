@@ -2,6 +2,7 @@
 
 use super::promise_cache::CachedPromise;
 use super::{Proposer, ProposerNeighbors, Round, RoundAction, found};
+use crate::admission::BYTES_PER_COST;
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::model::trail::Attempt;
@@ -37,6 +38,9 @@ impl Proposer {
         let latest =
             promise.as_ref().map_or(Some(round.ballot), |promise| promise.base.as_ref().map(|base| base.written));
         if let Some(promise) = promise {
+            if let Some(bytes @ BYTES_PER_COST..) = promise.base.as_ref().map(Version::value_bytes) {
+                neighbors.actions.extend(round.requests.iter().map(|&tag| RoundAction::NoteFound { tag, bytes }));
+            }
             let kept_ms = cx.view.limits.promise_kept_ms;
             let kept_ms = if round.offer.is_some() { kept_ms.min(KEPT_AFTER_OFFER_MS) } else { kept_ms };
             self.promises.insert(&round.key, promise, cx.now.mono_us, kept_ms * 1_000);

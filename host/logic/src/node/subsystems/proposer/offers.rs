@@ -42,7 +42,7 @@ impl Proposer {
         neighbors: &mut ProposerNeighbors<'_>,
         round: Box<Round>,
     ) {
-        let until = cx.now.mono_us + cx.view.limits.hedge_after_ms * 1_000;
+        let until = cx.now.mono_us + cx.view.overload_latency_us().max(cx.view.limits.hedge_after_ms * 1_000);
         let tag = self.enter_step(cx, round, RoundStage::OwnPrepare { until });
         self.own_prepares.insert((until, tag));
         self.send_round(cx.view, neighbors, tag, None);

@@ -51,6 +51,7 @@ impl EventLoop {
         self.step(Input::DiskDelay(self.parts.disk.take_delay()));
         self.traced.iter_mut().for_each(Steps::expire);
         self.log_findings();
+        self.parts.metrics.shed(self.parts.buffer_budget.take_refusals());
         let latest = self.parts.node.take_overload().map(|overload| (overload, Instant::now()));
         let overload = latest.or_else(|| self.parts.view.load().overload.clone());
         let node = &self.parts.node;

@@ -63,6 +63,7 @@ pub struct Metrics {
     peer_messages_received: Counter,
     retimestamps: Counter,
     shed: Counter,
+    last_shed: Mutex<Option<Instant>>,
     forwards: Counter,
     records_fetched: Counter,
     hedges: Counter,
@@ -157,6 +158,7 @@ impl Metrics {
                 |s| s.labels(),
             ),
             last_connection_refused: Mutex::default(),
+            last_shed: Mutex::default(),
             sessions: gauge(r, "sessions", "Open Kv.Session streams"),
             registry: Mutex::new(registry),
         })
@@ -279,6 +281,19 @@ impl Metrics {
     /// Counts a connection as open until the guard is dropped.
     pub(crate) fn connection(&self, surface: Surface) -> GaugeGuard {
         GaugeGuard::new(&self.connections[surface as usize])
+    }
+
+    /// Counts the requests that the server has refused for lack of room, without passing them to the event loop.
+    pub(crate) fn shed(&self, requests: u64) {
+        if requests > 0 {
+            self.shed.inc_by(requests);
+            *self.last_shed.lock() = Some(Instant::now());
+        }
+    }
+
+    /// When [`Self::shed`] has last counted a request.
+    pub(crate) fn last_shed(&self) -> Option<Instant> {
+        *self.last_shed.lock()
     }
 
     /// Counts a connection that was refused because too many were open.

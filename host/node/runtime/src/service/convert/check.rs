@@ -146,6 +146,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Rejects all keys if one of them is invalid or not permitted.
     pub fn get_many(self, request: v1::GetManyRequest) -> Result<Vec<Request>, Fault> {
+        self.check_key_count(&request)?;
         let get = |(position, key)| self.one_of_many(position, key, request.options.clone());
         let gets = request.keys.into_iter().enumerate().map(get).collect::<Result<Vec<_>, _>>()?;
         self.start_all(&gets)?;
@@ -157,13 +158,18 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// If there are no keys or too many, or the first is invalid or not permitted.
     pub fn first_of_many(self, request: &v1::GetManyRequest) -> Result<Request, Fault> {
-        let (count, max) = (request.keys.len(), self.limits.batch_items_max);
-        if count > max {
-            let message = format!("the request has {count} keys, the limit is {max}; split it");
-            return Err(Fault::new(Reason::TooLarge, message));
+        self.check_key_count(request)?;
+        self.one_of_many(0, request.keys[0].clone(), request.options.clone())
+    }
+
+    fn check_key_count(self, request: &v1::GetManyRequest) -> Result<(), Fault> {
+        match (request.keys.len(), self.limits.batch_items_max) {
+            (0, _) => Err(Fault::invalid("the request has no keys; send at least one")),
+            (count, max) if count > max => {
+                Err(Fault::new(Reason::TooLarge, format!("the request has {count} keys, the limit is {max}; split it")))
+            }
+            _ => Ok(()),
         }
-        let first = request.keys.first().ok_or_else(|| Fault::invalid("the request has no keys; send at least one"))?;
-        self.one_of_many(0, first.clone(), request.options.clone())
     }
 
     fn one_of_many(self, position: usize, key: v1::Key, options: Option<v1::ReadOptions>) -> Result<Request, Fault> {

@@ -16,6 +16,9 @@ const NAMED_MAX: usize = 3;
 
 /// Converts the error of a client's request. If owners were missing, adds the causes that this node can see.
 pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
+    if matches!(error, OpError::Busy { .. }) && handle.calls.is_closed() {
+        return Fault::stopping();
+    }
     let mut fault = Fault::from(error);
     if !matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) {
         return fault;

@@ -151,6 +151,7 @@ fn deliver_within<T: Send + 'static>(
 mod tests {
     use super::*;
     use crate::service::pace::StreamLimits;
+    use mks_logic::model::id::KeyspaceId;
     use mks_logic::model::limits::Limits;
 
     #[tokio::test]
@@ -161,9 +162,14 @@ mod tests {
         for (yield_after, read_timeout) in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);
-            let stream =
-                deliver_within(parts, scans.enter().unwrap(), std::future::pending(), yield_after, read_timeout);
-            while scans.enter().is_err() {
+            let stream = deliver_within(
+                parts,
+                scans.enter(KeyspaceId(1)).unwrap(),
+                std::future::pending(),
+                yield_after,
+                read_timeout,
+            );
+            while scans.enter(KeyspaceId(1)).is_err() {
                 sleep(soon).await;
             }
             let all: Vec<_> = stream.map(|part| part.map_err(|fault| fault.reason)).collect().await;

@@ -98,7 +98,7 @@ pub async fn start(
     mut plan: ScanPlan,
 ) -> Result<ResponseStream<(ScanChunk, TokenSigner)>, Fault> {
     handle.check_serves_streams()?;
-    let slot = enter(handle)?;
+    let slot = enter(handle, plan.keyspace)?;
     let StreamClient { caller, unread, stopping, timeout } = reader;
     let turn = handle.open(&plan.request, 1, timeout).await?;
     plan.request.part = CallPart::Continues;
@@ -117,8 +117,9 @@ pub async fn start(
 }
 
 /// Takes one of the node's slots for scans.
-pub fn enter(handle: &Handle) -> Result<Slot, Fault> {
-    handle.scans.enter().map_err(|slots| {
+pub fn enter(handle: &Handle, keyspace: KeyspaceId) -> Result<Slot, Fault> {
+    handle.scans.enter(keyspace).map_err(|slots| {
+        handle.metrics.shed(1);
         let message = format!(
             "this node is already serving {slots} scans, which is its limit (limits.scans_max); nothing was read. Try \
              again later, or ask another node"

@@ -30,7 +30,7 @@ enum Claim {
 
 /// The request ids that this owner has granted. A full table forgets the oldest.
 #[derive(Debug)]
-pub(crate) struct Grants {
+pub(crate) struct ClaimedIds {
     max: usize,
     /// The first claimant of each id, and when it has asked.
     first: BTreeMap<RequestId, (Claimant, MonoUs)>,
@@ -42,7 +42,7 @@ pub(crate) struct Grants {
     former: VecDeque<(Arc<State>, MonoUs)>,
 }
 
-impl Grants {
+impl ClaimedIds {
     pub(crate) fn new(max: usize) -> Self {
         Self { max, first: BTreeMap::new(), order: VecDeque::new(), forgotten: (0, 0), former: VecDeque::new() }
     }
@@ -74,7 +74,7 @@ impl Grants {
 
 impl Node {
     /// Serves the claim of a request id.
-    pub(crate) fn grant(
+    pub(crate) fn answer_claim(
         &mut self,
         step: &Step<'_>,
         claimant: Claimant,
@@ -84,7 +84,7 @@ impl Node {
     ) -> ClaimAnswer {
         let now = step.now.mono_us;
         let made_ms = if is_timed { made_ms(id) } else { None };
-        let (taken_at, has_rival) = match self.grants.claim(claimant, id, made_ms.unwrap_or(0), now) {
+        let (taken_at, has_rival) = match self.claimed_ids.claim(claimant, id, made_ms.unwrap_or(0), now) {
             Claim::First => (None, false),
             Claim::Taken(at) => (Some(at), true),
             Claim::Unknown(at) => (Some(at), false),
@@ -110,7 +110,7 @@ impl Node {
         if is_other_owner(&self.view.state) {
             return Some(now);
         }
-        let gained = self.grants.former.iter().filter(|(state, _)| is_other_owner(state)).map(|(_, ended)| *ended);
+        let gained = self.claimed_ids.former.iter().filter(|(state, _)| is_other_owner(state)).map(|(_, ended)| *ended);
         let restarted = (self.view.incarnation != Incarnation(1)).then(|| self.view.started_us.unwrap_or(now));
         gained.max().max(restarted)
     }
@@ -125,16 +125,16 @@ mod tests {
 
     #[test]
     fn an_id_is_granted_to_its_first_claimant_only() {
-        let mut grants = Grants::new(8);
-        let answers = [(FIRST, 10), (SECOND, 20), (FIRST, 30)].map(|(by, now)| grants.claim(by, 7, 500, now));
+        let mut ids = ClaimedIds::new(8);
+        let answers = [(FIRST, 10), (SECOND, 20), (FIRST, 30)].map(|(by, now)| ids.claim(by, 7, 500, now));
         assert_eq!(answers, [Claim::First, Claim::Taken(10), Claim::First]);
     }
 
     #[test]
     fn a_full_table_grants_only_ids_that_are_younger_than_those_it_has_forgotten() {
-        let mut grants = Grants::new(1);
-        assert_eq!([grants.claim(FIRST, 1, 500, 10), grants.claim(FIRST, 2, 600, 20)], [Claim::First; 2]);
-        assert_eq!(grants.claim(SECOND, 1, 500, 30), Claim::Unknown(10));
-        assert_eq!(grants.claim(SECOND, 3, 700, 40), Claim::First);
+        let mut ids = ClaimedIds::new(1);
+        assert_eq!([ids.claim(FIRST, 1, 500, 10), ids.claim(FIRST, 2, 600, 20)], [Claim::First; 2]);
+        assert_eq!(ids.claim(SECOND, 1, 500, 30), Claim::Unknown(10));
+        assert_eq!(ids.claim(SECOND, 3, 700, 40), Claim::First);
     }
 }

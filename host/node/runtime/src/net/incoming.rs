@@ -1,8 +1,9 @@
-//! Lets connections take turns to read.
+//! The stream that the HTTP/2 server of a connection reads. Connections take turns to read.
 //!
 //! The HTTP/2 server starts a task for each call that it has read. If it read all that a flood has sent, the event loop
 //! with its gossip, the peers and the other clients would each wait behind thousands of these tasks.
 
+use bytes::Bytes;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -18,21 +19,17 @@ pub(super) const CLIENT_TURN_BYTES: usize = 32 << 10;
 ///
 /// The stream alone can't tell when a turn ends, because the server reads again after each call that it has accepted.
 #[derive(Clone, Debug)]
-pub(super) struct Turns {
+pub(super) struct ReadTurns {
     bytes_max: usize,
     read_bytes: Arc<AtomicUsize>,
 }
 
-impl Turns {
+impl ReadTurns {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes_max, read_bytes: Arc::default() }
     }
 
-    /// The future that reads the returned stream must be awaited through [`Self::drive`].
-    pub(super) fn limit<S>(&self, stream: S) -> ReadInTurns<S> {
-        ReadInTurns { stream, turns: self.clone() }
-    }
-
+    /// Polls the future that reads the [`IncomingStream`] of these turns.
     pub(super) async fn drive<F: Future>(&self, mut connection: Pin<&mut F>) -> F::Output {
         let turn = |cx: &mut Context<'_>| {
             self.read_bytes.store(0, Ordering::Relaxed);
@@ -42,26 +39,41 @@ impl Turns {
     }
 }
 
-/// A stream that reads no more once it has used up its turn. It still writes.
-pub(super) struct ReadInTurns<S> {
+/// A stream that first returns `head`, which was read before, and reads no more once it has used up its turn. `change`
+/// may modify all bytes that it returns.
+pub(super) struct IncomingStream<S, F> {
+    head: Bytes,
     stream: S,
-    turns: Turns,
+    turns: ReadTurns,
+    change: F,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for ReadInTurns<S> {
+impl<S, F> IncomingStream<S, F> {
+    pub(super) fn new(head: &[u8], stream: S, turns: &ReadTurns, change: F) -> Self {
+        Self { head: Bytes::copy_from_slice(head), stream, turns: turns.clone(), change }
+    }
+}
+
+impl<S: AsyncRead + Unpin, F: FnMut(&mut [u8]) + Unpin> AsyncRead for IncomingStream<S, F> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.turns.read_bytes.load(Ordering::Relaxed) >= self.turns.bytes_max {
+        let Self { head, stream, turns, change } = &mut *self;
+        if turns.read_bytes.load(Ordering::Relaxed) >= turns.bytes_max {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        self.turns.read_bytes.fetch_add(buf.filled().len() - before, Ordering::Relaxed);
+        if head.is_empty() {
+            ready!(Pin::new(stream).poll_read(cx, buf))?;
+        } else {
+            buf.put_slice(&head.split_to(head.len().min(buf.remaining())));
+        }
+        turns.read_bytes.fetch_add(buf.filled().len() - before, Ordering::Relaxed);
+        change(&mut buf.filled_mut()[before..]);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ReadInTurns<S> {
+impl<S: AsyncWrite + Unpin, F: Unpin> AsyncWrite for IncomingStream<S, F> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
@@ -94,9 +106,17 @@ mod tests {
     use tokio::io::AsyncReadExt as _;
 
     #[test]
+    fn a_stream_replays_its_head_and_changes_all_bytes() {
+        let (mut all, turns) = (Vec::new(), ReadTurns::new(usize::MAX));
+        let mut stream = IncomingStream::new(b"head", &b"tail"[..], &turns, <[u8]>::make_ascii_uppercase);
+        stream.read_to_end(&mut all).now_or_never().unwrap().unwrap();
+        assert_eq!(all, b"HEADTAIL");
+    }
+
+    #[test]
     fn a_connection_that_tries_again_within_its_turn_reads_no_more() {
-        let turns = Turns::new(8);
-        let mut stream = turns.limit(&[7_u8; 100][..]);
+        let turns = ReadTurns::new(8);
+        let mut stream = IncomingStream::new(&[], &[7_u8; 100][..], &turns, |_: &mut [u8]| {});
         for _ in 0..2 {
             let reads = async { [(); 4].map(|()| stream.read(&mut [0; 4]).now_or_never().map(Result::unwrap)) };
             assert_eq!(turns.drive(std::pin::pin!(reads)).now_or_never(), Some([Some(4), Some(4), None, None]));
