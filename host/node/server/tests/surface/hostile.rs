@@ -318,22 +318,25 @@ mod real_time {
 
     #[tokio::test]
     async fn unread_responses_do_not_exhaust_the_memory() {
-        // Unread responses may use 1 MiB in total, enough for five values of 200 KiB. One connection's share fits only
-        // one such value.
+        // Unread responses may use 1 MiB in total, enough for four values of 200 KiB and the room that they leave for
+        // smaller ones. One connection's share fits only one such value.
         let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
         let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
         node.kv().await.put(large).await.unwrap();
+        let medium = PutRequest { key: key("medium"), value: vec![b'x'; 100 << 10].into(), options: None };
+        node.kv().await.put(medium).await.unwrap();
         let mut slow = slow_client(&node).await;
         let first = get_unread(&mut slow, "large").await.unwrap();
         assert_eq!(get_unread(&mut slow, "large").await.unwrap_err(), Code::ResourceExhausted);
 
         let mut others = Vec::new();
-        for _ in 0..4 {
+        for _ in 0..3 {
             let mut other = slow_client(&node).await;
             let answer = get_unread(&mut other, "large").await.expect("a slow client does not block others");
             others.push((other, answer));
         }
         assert_eq!(ask(&node, "GET", "/get?key=large").await.error(), (503, "BUSY".into()));
+        assert_eq!(ask(&node, "GET", "/get?key=medium").await.status, 200);
         assert_serves(&node).await;
         assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small responses are still sent");
 
