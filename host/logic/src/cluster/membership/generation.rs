@@ -58,8 +58,13 @@ impl State {
     }
 
     /// The survivors whose copy of `partition` may still be the only whole one.
-    pub(crate) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
+    pub(super) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
         self.generation.merging.get(&partition).into_iter().flatten().copied()
+    }
+
+    /// Whether `node` has brought a whole copy of `partition` into a merge that has not ended.
+    pub(crate) fn is_whole_survivor(&self, node: NodeId, partition: PartitionId) -> bool {
+        self.unmerged(partition).any(|survivor| survivor == node)
     }
 
     /// The N, R and W closest to `goal` that the present members can serve.

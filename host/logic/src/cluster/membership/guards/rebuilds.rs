@@ -146,7 +146,7 @@ impl State {
     /// The owners of a partition in the keyspace `id`, in all regions, that have each version below the GC watermark:
     /// the complete ones, and the survivors with a whole copy.
     pub fn whole_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
-        let is_whole_survivor = move |owner| self.has_living(owner) && self.unmerged(partition).any(|one| one == owner);
+        let is_whole_survivor = move |owner| self.has_living(owner) && self.is_whole_survivor(owner, partition);
         let owners = self.owners_of(partition, id).old.iter().copied();
         owners.filter(move |owner| self.is_complete(*owner, partition) || is_whole_survivor(*owner))
     }
@@ -274,7 +274,7 @@ impl State {
         };
         let widest = self.widest();
         let waits: BTreeSet<_> = self.partitions().filter(|p| is_lost(p) && self.holds(node, *p, widest)).collect();
-        // A damaged survivor reports its new store again after a recovery, which has already counted on nothing of it.
+        // A damaged survivor repeats this report in the new log. The recovery has recorded its losses already.
         let has_nothing_to_lose = |partition: &PartitionId, whole: &BTreeSet<NodeId>| {
             let was_in_doubt = last.as_ref().is_some_and(|last| last.waits.contains(partition));
             self.level >= LOST_RECORDS_LEVEL && was_in_doubt && !whole.contains(&node)

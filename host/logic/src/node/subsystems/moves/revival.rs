@@ -44,7 +44,7 @@ impl Incoming {
         let is_open = |(id, copies): &(KeyspaceId, u8)| {
             !self.revival.revived.contains(id) && state.holds(view.me, partition, *copies)
         };
-        let is_whole_survivor = |node: NodeId| state.unmerged(partition).any(|one| one == node);
+        let is_whole_survivor = |node: NodeId| state.is_whole_survivor(node, partition);
         if !state.rebuilds.doubts(view.me, partition) || self.revival.is_discarded || is_whole_survivor(view.me) {
             return (BTreeSet::new(), Vec::new());
         }
