@@ -145,7 +145,9 @@ async fn a_rebuilt_survivor_follows_the_recovery_that_an_intact_one_begins() {
     assert!(plan().contains("the latest writes and deletes in") && plan().contains("DATA_LOST"), "{}", plan());
     let doctor = || mks_at(&address, &["doctor"]).text();
     cluster.eventually("node 2 reports why it does not serve", async |_| doctor().contains("NOT_ADMITTED")).await;
-    assert!(!doctor().contains("n2 does not answer"), "{}", doctor());
+    for found in [doctor(), mks_at(&cluster.node(2).client_address().to_string(), &["doctor"]).text()] {
+        assert!(!found.contains("n1 does not answer") && !found.contains("n2 does not answer"), "{found}");
+    }
     let recovered = mks_slow(&["--addr", &address, "recover", "--yes"]);
     assert_eq!(recovered.status, 0, "{recovered:?}");
     super::wait_complete(&cluster, 2).await;

@@ -19,6 +19,8 @@ use tokio::time::timeout;
 const SILENT_WAIT: Duration = Duration::from_millis(500);
 /// A node with one of these warnings runs, but takes no part in gossip yet.
 const STARTING: [Code; 4] = [Code::StoreOpening, Code::DigestsLoading, Code::PluginsLoading, Code::NotAdmitted];
+/// Without gossip, a node has these warnings about members that are well.
+const NEED_GOSSIP: [Code; 4] = [Code::NodeDown, Code::NodeNotConnected, Code::QuorumMissing, Code::RegionCut];
 
 /// Builds this node's status report, which a cluster-wide diagnosis merges with the reports of the other nodes.
 pub async fn report(handle: &Handle) -> NodeReport {
@@ -56,10 +58,17 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
         peers.map(|peer| (peer.node, state.members[&peer.node].addresses.peer.as_str()))
     };
     let answers = join_all(members(true).map(async |(node, address)| (node, handle.reports.report(address).await)));
-    let starting = join_all(members(false).map(|(node, address)| report_if_starting(handle, node, address)));
-    let (answers, starting) = join(answers, starting).await;
-    let starting = Vec::from_iter(starting.into_iter().flatten());
-    let is_false_alarm = |warning: &Warning| starting.iter().any(|report| says_is_down(warning, NodeId(report.node)));
+    let silent = join_all(members(false).map(|(node, address)| report_of_silent(handle, node, address)));
+    let (answers, silent) = join(answers, silent).await;
+    let has_no_gossip = is_starting(&nodes[0]);
+    let mut running =
+        Vec::from_iter(silent.into_iter().flatten().filter(|report| has_no_gossip || is_starting(report)));
+    for report in running.iter_mut().filter(|report| is_starting(report)) {
+        report.warnings.retain(|warning| !has_code(warning, &NEED_GOSSIP));
+    }
+    let without_gossip =
+        Vec::from_iter(running.iter().chain(has_no_gossip.then(|| &nodes[0])).map(|one| NodeId(one.node)));
+    let is_false_alarm = |warning: &Warning| without_gossip.iter().any(|node| says_is_down(warning, *node));
     for (node, answer) in answers {
         match answer {
             Ok(report) if report.node == node.0 => nodes.push(report),
@@ -70,7 +79,7 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
             Err(reason) => add(&mut findings, me, for_site(handle, no_report(node, &reason))),
         }
     }
-    nodes.extend(starting.iter().cloned());
+    nodes.extend(running);
     nodes.sort_by_key(|report| report.node);
     for report in &mut nodes {
         let counts = |warning: &Warning| report.node == me || Code::scope_of(warning) == Scope::Node;
@@ -83,11 +92,17 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     DiagnoseResponse { summary: summary(&state, &nodes, &findings), findings, nodes, node: me }
 }
 
-/// The report of a member that does not answer gossip only because it is starting, with just that warning.
-async fn report_if_starting(handle: &Handle, node: NodeId, address: &str) -> Option<NodeReport> {
-    let mut report = timeout(SILENT_WAIT, handle.reports.report(address)).await.ok()?.ok()?;
-    report.warnings.retain(|warning| STARTING.iter().any(|code| code.word() == warning.code));
-    (report.node == node.0 && !report.warnings.is_empty()).then_some(report)
+/// The report of a member that does not answer gossip, if it runs nevertheless.
+async fn report_of_silent(handle: &Handle, node: NodeId, address: &str) -> Option<NodeReport> {
+    timeout(SILENT_WAIT, handle.reports.report(address)).await.ok()?.ok().filter(|report| report.node == node.0)
+}
+
+fn is_starting(report: &NodeReport) -> bool {
+    report.warnings.iter().any(|warning| has_code(warning, &STARTING))
+}
+
+fn has_code(warning: &Warning, codes: &[Code]) -> bool {
+    codes.iter().any(|code| code.word() == warning.code)
 }
 
 fn is_outage(warning: &Warning) -> bool {
