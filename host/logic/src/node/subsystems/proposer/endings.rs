@@ -1,7 +1,7 @@
 //! Ends a Paxos round: replies to its requests, fails them, or tries again with a higher ballot.
 
 use super::promise_cache::CachedPromise;
-use super::{Proposer, ProposerNeighbors, Round, RoundAction, found};
+use super::{Proposer, ProposerNeighbors, Round, RoundAction, RoundStage, found};
 use crate::admission::BYTES_PER_COST;
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
@@ -146,6 +146,9 @@ impl Proposer {
     }
 
     /// Abandons a round if all its requests have ended.
+    ///
+    /// Under overload, a round that has proposed its version gets more time. Otherwise the owners would be left with
+    /// different versions, and the key's next write would need two rounds.
     pub(crate) fn retry_if_idle(
         &mut self,
         cx: &mut NodeContext<'_>,
@@ -153,8 +156,10 @@ impl Proposer {
         round: Tag,
     ) {
         let is_idle = |round: &Round| !round.requests.iter().any(|tag| neighbors.ops.contains(tag));
-        if self.running.get(&round).is_some_and(|round| is_idle(round)) {
-            self.retry_round(cx, neighbors, round);
+        let Some(idle) = self.running.get(&round).filter(|round| is_idle(round)) else { return };
+        match (&idle.stage, cx.view.overload_latency_us()) {
+            (RoundStage::Accept { .. }, wait_us @ 1..) => drop(self.retries.insert((cx.now.mono_us + wait_us, round))),
+            _ => self.retry_round(cx, neighbors, round),
         }
     }
 }

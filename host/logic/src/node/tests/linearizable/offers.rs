@@ -7,6 +7,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::message::{Message, PaxosAsk, ReadOutcome, Vote, Want};
 use crate::protocol::operation::Condition;
+use crate::protocol::request::Request;
 use crate::replica::find;
 use crate::testing::FakeResolver;
 
@@ -68,6 +69,21 @@ fn the_proposer_stores_its_offer_only_after_one_peer_which_then_suffices() {
     register.cluster.wire.pop_back();
     register.cluster.deliver();
     assert!(matches!(register.cluster.replies[..], [(_, Ok(_))]));
+}
+
+#[test]
+fn under_overload_an_offer_that_has_missed_its_deadline_still_reaches_all_disks() {
+    for (overload_us, proposer_stores) in [(0, false), (100_000, true)] {
+        let (mut register, first) = Register::cold();
+        register.submit(0, Request { deadline_ms: Some(5), ..register.put("late", None) });
+        register.cluster.now.mono_us += 5_000;
+        let (proposer, now_us) = (register.owners[0], register.cluster.now.mono_us);
+        register.cluster.nodes.get_mut(&proposer).unwrap().0.view.overload = (overload_us, now_us);
+        register.cluster.feed(proposer, Input::Tick);
+        assert!(matches!(register.cluster.replies[..], [(_, Err(OpError::Timeout { .. }))]));
+        register.cluster.deliver();
+        assert_eq!(register.stored().map(|revision| revision != Some(first)), [proposer_stores, true, true]);
+    }
 }
 
 #[test]
