@@ -116,9 +116,11 @@ async fn connection(
         Box::pin(async move {
             let Ok(mut response) = answer.await;
             if let Some(upload) = upload.filter(|_| !response.status().is_success()) {
-                upload.end_refused();
                 // An unread body ends the connection. A client that reused it would get no answer.
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                if !upload.was_read() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                upload.end_refused();
             }
             Ok::<_, Infallible>(Outgoing::wrap(uncached(response), unread))
         })

@@ -56,9 +56,14 @@ impl Default for SharedLimit {
 impl SharedLimit {
     /// Takes `amount` if less than `max` is taken. A lane that has little of it may take more, up to twice `max`.
     pub(crate) fn take(self: &Arc<Self>, lane: Lane, amount: usize, max: usize) -> Option<Portion> {
-        let [total, own] = [&self.total, &self.lanes[lane.0]].map(|sum| sum.fetch_add(amount, Ordering::Relaxed));
-        let portion = Portion { limit: Arc::clone(self), lane, amount };
-        (total < max || own < max.div_ceil(MODEST_DIVISOR) && total / 2 < max).then_some(portion)
+        let own = &self.lanes[lane.0];
+        let is_modest = own.load(Ordering::Relaxed) < max.div_ceil(MODEST_DIVISOR);
+        let max = if is_modest { max.saturating_mul(2) } else { max };
+        self.total
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |total| (total < max).then(|| total + amount))
+            .ok()?;
+        own.fetch_add(amount, Ordering::Relaxed);
+        Some(Portion { limit: Arc::clone(self), lane, amount })
     }
 
     #[cfg(test)]

@@ -23,7 +23,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 pub(super) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// How long a client is taken to wait, unless it names a shorter time.
-const CLIENT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+pub(super) const CLIENT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// An upload waits at most for the time that it can spare, divided by this. It may have to wait for its grant too.
 const WAIT_DIVISOR: u32 = 4;
 /// An upload loses the rest of its reservation if less than [`PROGRESS_BYTES_MIN`] arrive in this time. Otherwise a few
@@ -73,6 +73,12 @@ impl Drop for UnreadUpload {
 pub struct KeptUpload(Arc<Mutex<Option<BudgetShare>>>);
 
 impl KeptUpload {
+    /// Whether the whole body was read.
+    #[must_use]
+    pub fn was_read(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
     /// Releases the memory of a request that has failed without being served.
     pub fn end_refused(&self) {
         self.0.lock().take().iter_mut().for_each(|share| share.end(true));

@@ -24,7 +24,7 @@ use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::operation::OperationKind;
+use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::request::{CallPart, Request};
 use mks_os::lifecycle::Lifecycle;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport, RepairProgress};
@@ -234,9 +234,12 @@ impl Handle {
     /// Sends a request to the event loop and waits for the reply, like [`Self::call`]. The request is traced under the
     /// span `trace`.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
-        let Request { operation, part, .. } = &request;
-        let keys = if *part == CallPart::Whole { operation.count() } else { 0 };
-        let _keys = self.count_keys(operation.kind(), operation.first_keyspace(), keys)?;
+        let _keys = match &request.operation {
+            batch @ Operation::Batch { items } if request.part == CallPart::Whole => {
+                self.count_keys(OperationKind::Batch, batch.first_keyspace(), items.len())?
+            }
+            _ => None,
+        };
         let (sender, receiver) = oneshot::channel();
         let shutdown_error = self.shutdown_error(&request);
         self.submit(Call { request, waiter: Waiter::One(sender), trace });
