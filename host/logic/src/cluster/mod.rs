@@ -8,7 +8,7 @@ use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::port::{ResolverHash, Role};
 use access::{Access, AccessChange, Credential};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -180,6 +180,9 @@ pub struct State {
     pub access_history: access::AccessHistory,
     /// Empty below the feature level [`LOGOUT_LEVEL`].
     pub ended_logins: access::EndedLogins,
+    /// The keyspaces that the whole survivors of [`Generation::merging`] have only gained, where another survivor is
+    /// damaged. Empty below the feature level [`LOST_RECORDS_LEVEL`].
+    pub gained_by_survivors: BTreeSet<(PartitionId, KeyspaceId, NodeId)>,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.

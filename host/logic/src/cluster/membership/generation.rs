@@ -58,13 +58,14 @@ impl State {
     }
 
     /// The survivors whose copy of `partition` may still be the only whole one.
-    pub(super) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn unmerged(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> {
         self.generation.merging.get(&partition).into_iter().flatten().copied()
     }
 
-    /// Whether `node` has brought a whole copy of `partition` into a merge that has not ended.
-    pub(crate) fn is_whole_survivor(&self, node: NodeId, partition: PartitionId) -> bool {
+    /// Whether `node` has brought a whole copy of a keyspace's partition into a merge that has not ended.
+    pub(crate) fn is_whole_survivor(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
         self.unmerged(partition).any(|survivor| survivor == node)
+            && !self.gained_by_survivors.contains(&(partition, id, node))
     }
 
     /// The N, R and W closest to `goal` that the present members can serve.
@@ -91,6 +92,7 @@ impl State {
         self.generation
             .merging
             .retain(|partition, _| rebuilds.latest.keys().any(|node| rebuilds.doubts(*node, *partition)));
+        self.gained_by_survivors.retain(|(partition, ..)| self.generation.merging.contains_key(partition));
         if let Some(region) = self.regions.list.iter().find(|region| region.keeps_data() && self.lacks_region_copies())
         {
             let copies = self.candidates_in(region.id).len().min(self.generation.region_copies.into()) as u8;

@@ -60,6 +60,7 @@ impl State {
         next.epoch = next.generation.began;
         next.lower_copies(self);
         next.put_changed_partitions_in_doubt(self);
+        next.note_gains_of_survivors(self);
         next.record_toll_of_recovery(self);
         *self = next;
         Ok(Applied::Done)

@@ -138,14 +138,20 @@ fn a_damaged_survivor_that_may_run_an_earlier_release_always_causes_a_loss() {
 #[test]
 fn a_damaged_survivor_trusts_no_owner_that_only_gains_its_keyspace() {
     let mut before = State { level: LEVEL, ..formed() };
-    apply(&mut before, &[create("narrow", 2, 1, 2)]);
+    apply(&mut before, &[create("narrow", 2, 1, 2), create("everywhere", 3, 1, 3), create("single", 1, 1, 1)]);
     before.put_in_doubt(NodeId(2), 99, &RebuildScope::Everything, 1);
     let state = recovered(before.clone(), &[1, 2]);
     for partition in before.partitions() {
         let is_last_copy = !before.owners_of(partition, SECOND).old.contains(&NodeId(1));
         assert_eq!(state.whole_owners(partition, SECOND).next().is_none(), is_last_copy);
         assert_eq!(state.losses.include((SECOND, partition)), is_last_copy);
+        let (everywhere, single) = (KeyspaceId(3), KeyspaceId(4));
+        assert_eq!(Vec::from_iter(state.whole_owners(partition, everywhere)), [NodeId(1)]);
+        assert!(!state.losses.include((everywhere, partition)));
+        assert_eq!(state.losses.include((single, partition)), before.owners_of(partition, single).old != [NodeId(1)]);
     }
+    let gained: BTreeSet<_> = [(PartitionId(5), SECOND, NodeId(1))].into();
+    assert_eq!(postcard::to_vec(&gained).unwrap(), [1, 5, 2, 1], "later releases must read these bytes");
 }
 
 #[test]

@@ -146,7 +146,7 @@ impl State {
     /// The owners of a partition in the keyspace `id`, in all regions, that have each version below the GC watermark:
     /// the complete ones, and the survivors with a whole copy.
     pub fn whole_owners(&self, partition: PartitionId, id: KeyspaceId) -> impl Iterator<Item = NodeId> {
-        let is_whole_survivor = move |owner| self.has_living(owner) && self.is_whole_survivor(owner, partition);
+        let is_whole_survivor = move |owner| self.has_living(owner) && self.is_whole_survivor(owner, partition, id);
         let owners = self.owners_of(partition, id).old.iter().copied();
         owners.filter(move |owner| self.is_complete(*owner, partition) || is_whole_survivor(*owner))
     }

@@ -20,20 +20,37 @@ impl State {
         }
     }
 
-    /// The number of partitions of a keyspace that may lack any write, also from an earlier loss.
-    #[must_use]
-    pub fn count_lost_partitions(&self, then: &Self, id: KeyspaceId) -> usize {
-        let is_lost = |one: &PartitionId| self.losses.include((id, *one)) || self.loses_whole_copies(then, *one, id);
-        self.partitions().filter(is_lost).count()
+    /// Notes the keyspaces that whole survivors gain. A damaged survivor must not take their empty copies for whole.
+    ///
+    /// The damage in an earlier merge no longer shows, so each such merge counts as having some.
+    pub(super) fn note_gains_of_survivors(&mut self, before: &Self) {
+        let has_damage = |partition: &PartitionId| {
+            before.generation.merging.contains_key(partition) || !before.damaged_survivors(self, *partition).is_empty()
+        };
+        let mut gains = Vec::new();
+        for partition in before.partitions().filter(|_| self.level >= LOST_RECORDS_LEVEL).filter(has_damage) {
+            for (id, node) in self.keyspaces.keys().flat_map(|id| self.unmerged(partition).map(|node| (*id, node))) {
+                gains.extend((!before.owners_of(partition, id).old.contains(&node)).then_some((partition, id, node)));
+            }
+        }
+        self.gained_by_survivors.extend(gains);
     }
 
-    /// The number of partitions of a keyspace in which the lost members and the damaged survivors were a write quorum.
+    /// The number of partitions of a keyspace that have no whole copy left.
+    #[must_use]
+    pub fn count_lost_partitions(&self, then: &Self, id: KeyspaceId) -> usize {
+        self.partitions().filter(|partition| self.loses_whole_copies(then, *partition, id)).count()
+    }
+
+    /// The number of partitions of a keyspace in which the lost members and the damaged survivors were a write quorum,
+    /// or that have an earlier loss.
     #[must_use]
     pub fn count_lost_quorums(&self, then: &Self, id: KeyspaceId) -> usize {
         let Some(replication) = self.replication(id) else { return 0 };
         let lost = |owners: &[NodeId]| owners.iter().filter(|owner| !then.has_living(**owner)).count();
         let has_lost_quorum = |partition: &PartitionId| {
             self.all_tables(*partition, replication).any(|tables| lost(tables.old) >= tables.now.w.into())
+                || self.losses.include((id, *partition))
                 || self.loses_unmerged(then, *partition)
                 || !self.damage_behind_loss(then, *partition, id).is_empty()
         };
@@ -46,22 +63,13 @@ impl State {
         self.partitions().any(|partition| !self.damage_behind_loss(then, partition, id).is_empty())
     }
 
-    /// The survivors with a whole copy of a partition. A damaged survivor trusts each of them to have all versions
-    /// below the GC watermark. So there are none if one of them only gains a keyspace that the damaged one had.
+    /// The survivors with a whole copy of a partition, against which a damaged one checks what it has withheld.
     pub(super) fn whole_survivors(&self, then: &Self, partition: PartitionId) -> BTreeSet<NodeId> {
         let damaged = self.damaged_survivors(then, partition);
-        let mut whole = BTreeSet::from_iter(self.all_owners(partition, self.widest()));
-        whole.retain(|owner| then.has_living(*owner) && !damaged.contains(owner));
-        let misleads = |id: &KeyspaceId| {
-            let gains = |owner: &NodeId| whole.contains(owner) && !self.owners_of(partition, *id).old.contains(owner);
-            damaged.iter().any(|node| self.holds(*node, partition, self.copies_max(*id)))
-                && then.owners_of(partition, *id).old.iter().any(gains)
-        };
+        let is_whole = |owner: &NodeId| then.has_living(*owner) && !damaged.contains(owner);
         // Earlier releases serve what they have withheld, unless an owner is complete.
-        if !damaged.is_empty() && then.level < LOST_RECORDS_LEVEL || self.keyspaces.keys().any(misleads) {
-            whole.clear();
-        }
-        whole
+        let is_trusted = damaged.is_empty() || then.level >= LOST_RECORDS_LEVEL;
+        self.all_owners(partition, self.widest()).into_iter().filter(|owner| is_trusted && is_whole(owner)).collect()
     }
 
     fn loses_whole_copies(&self, then: &Self, partition: PartitionId, id: KeyspaceId) -> bool {
@@ -71,12 +79,12 @@ impl State {
             || self.keeps_owner(then, partition, id) && !owners.read.iter().chain(owners.old).any(is_whole)
     }
 
-    /// The damaged survivors that cause a loss. They form a write quorum with lost members, or have no whole copy to
-    /// tell their purged records from last copies.
+    /// The damaged survivors that cause a loss. They form a write quorum with lost members, or may run a release
+    /// that brings purged records back.
     fn damage_behind_loss(&self, then: &Self, partition: PartitionId, id: KeyspaceId) -> Vec<NodeId> {
         let mut damaged = self.damaged_survivors(then, partition);
         let Some(replication) = self.replication(id) else { return Vec::new() };
-        if !then.generation.merging.get(&partition).is_some_and(BTreeSet::is_empty) {
+        if then.level >= LOST_RECORDS_LEVEL || !then.generation.merging.contains_key(&partition) {
             let is_short = |tables: &Tables<'_>| {
                 let lost = Vec::from_iter(tables.old.iter().copied().filter(|owner| !then.has_living(*owner)));
                 self.is_loss(*tables, partition, &lost)

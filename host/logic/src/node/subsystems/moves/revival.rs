@@ -44,14 +44,16 @@ impl Incoming {
         let is_open = |(id, copies): &(KeyspaceId, u8)| {
             !self.revival.revived.contains(id) && state.holds(view.me, partition, *copies)
         };
-        let is_whole_survivor = |node: NodeId| state.is_whole_survivor(node, partition);
-        if !state.rebuilds.doubts(view.me, partition) || self.revival.is_discarded || is_whole_survivor(view.me) {
+        let may_have_withheld =
+            state.rebuilds.doubts(view.me, partition) && state.unmerged(partition).all(|one| one != view.me);
+        if !may_have_withheld || self.revival.is_discarded {
             return (BTreeSet::new(), Vec::new());
         }
-        let has_decided = |owner: &NodeId| {
-            self.compared.get(owner).is_some_and(|was_complete| *was_complete || is_whole_survivor(*owner))
-        };
         for (id, _) in state.all_copies_max().filter(is_open) {
+            let has_decided = |owner: &NodeId| {
+                let was_complete = self.compared.get(owner);
+                was_complete.is_some_and(|was_complete| *was_complete || state.is_whole_survivor(*owner, partition, id))
+            };
             if state.owners_of(partition, id).old.iter().any(has_decided) {
                 continue;
             }
