@@ -214,7 +214,9 @@ impl StartingNode {
         founding::check_is_unexpected(&config, &*opened.store, &gossip).await?;
         let addresses = listen.advertised(client_address, peer_address, http_address);
         lifecycle.set_opened(opened.clone());
-        lifecycle.copying.store(has_lost_log.then(|| Arc::new(rebuild::AWAITS_LOG.into())));
+        let is_member = has_lost_log || Identity::has_cluster(&*opened.store)?;
+        let awaited = if has_lost_log { rebuild::AWAITS_LOG } else { AWAITS_MEMBERS };
+        lifecycle.copying.store(is_member.then(|| Arc::new(awaited.into())));
         metrics.register_store(Arc::clone(lifecycle));
         supervisor.notify(Notification::Started);
         let timers = Arc::new(StoreTimers::new(basics.budget.extra_readers));
@@ -222,7 +224,6 @@ impl StartingNode {
         let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
         let options = raft_options(&config, &addresses, Arc::clone(&log_store) as _, &timers, wire, &basics);
         let options = RaftOptions { directory: rebuilder.directory(), has_lost_log, ..options };
-        let is_member = has_lost_log || Identity::has_cluster(&*opened.store)?;
         let log = tokio::select! {
             log = RaftLog::start(options) => log.map_err(ending::start_error)?,
             never = close_connections(&peer), if is_member => match never {},
@@ -243,6 +244,10 @@ impl StartingNode {
         node.serve(peer, gossip, front, queues, tasks).await
     }
 }
+
+/// The status of a member while its epoch log starts.
+const AWAITS_MEMBERS: &str = "this node asks the other members whether its data directory is current. It waits for one \
+                              that runs and does not answer; its log names that member. Resume it, or stop its process";
 
 /// Closes the connections to the peer port while a start takes long. Starting nodes wait for a member whose port is
 /// open and silent, so two of them would wait for each other.

@@ -47,9 +47,10 @@ fn is_replaceable(state: &State, node: NodeId) -> bool {
 /// The warning about a node that is down. `new_id` is the id of its replacement: a waiting node, or an unused id.
 /// It is `None` if the node can't be replaced.
 fn node_down_warning(handle: &Handle, state: &State, node: NodeId, new_id: Option<u64>) -> Warning {
+    let address = state.members.get(&node).map_or("", |member| &member.addresses.client);
     let text = format!(
         "{node} does not answer gossip; other nodes keep hints for it until it is back. If its process hangs, resume \
-         or restart it"
+         or restart it. If it is still starting, `mks doctor --addr {address}` shows what it waits for"
     );
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
