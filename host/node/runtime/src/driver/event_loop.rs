@@ -23,9 +23,11 @@ use crate::service::call::{Call, OpenCall, OperatorCall, RepairCall, ScrubCall, 
 use crate::service::status::SpeedMonitor;
 use crate::service::view::{ChangeView, NodeView, VIEW_PERIOD};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Entry, State};
-use mks_logic::model::id::{Epoch, KeyspaceId, NodeId};
+use mks_logic::model::id::{Epoch, Incarnation, KeyspaceId, NodeId};
 use mks_logic::model::time::{MonoUs, Now};
 use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
@@ -44,6 +46,8 @@ use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
 /// The most events from the disk threads and the peer streams that one iteration of the event loop handles. The limit
 /// keeps these events from starving other input.
 const EVENT_BATCH_MAX: usize = 64;
+/// The most gossip datagrams that one iteration of the event loop handles.
+const DATAGRAM_BATCH_MAX: usize = 64;
 /// The most client requests that one iteration of the event loop handles.
 const CALL_BATCH_MAX: usize = 256;
 /// The loop looks for further input at most this many times before it passes on its output.
@@ -250,9 +254,9 @@ impl EventLoop {
                     OperatorCall::Scrub(call) => self.scrub(call),
                     OperatorCall::DropKept => self.step(Input::DropKept),
                 },
-                (from, incarnation, data) = self.parts.datagrams.recv() => {
-                    self.parts.metrics.gossip_received();
-                    self.step(Input::Datagram { from, incarnation, data });
+                first = self.parts.datagrams.recv() => {
+                    self.datagram(first);
+                    self.take_datagrams();
                 }
                 Ok(()) = self.parts.states.changed() => {
                     let state = self.parts.states.borrow_and_update().clone();
@@ -260,7 +264,11 @@ impl EventLoop {
                 }
                 () = self.addresses.update() => {}
                 () = self.parts.buffer_budget.answer_written(), if awaits_readers => {}
-                () = wake.as_mut() => self.step(Input::Tick),
+                () = wake.as_mut() => {
+                    // A probe must not time out while its answer waits in the socket.
+                    self.take_datagrams();
+                    self.step(Input::Tick);
+                }
                 held = self.pauses.release() => {
                     let now = self.parts.links.clock.now();
                     held.into_iter().for_each(|call| self.call(now, call));
@@ -311,6 +319,19 @@ impl EventLoop {
                 self.call(now, call);
             }
         }
+    }
+
+    /// Handles the gossip that has arrived. Under overload, one datagram for each iteration would be too few.
+    fn take_datagrams(&mut self) {
+        for _ in 0..DATAGRAM_BATCH_MAX {
+            let Some(datagram) = self.parts.datagrams.recv().now_or_never() else { return };
+            self.datagram(datagram);
+        }
+    }
+
+    fn datagram(&mut self, (from, incarnation, data): (NodeId, Incarnation, Bytes)) {
+        self.parts.metrics.gossip_received();
+        self.step(Input::Datagram { from, incarnation, data });
     }
 
     /// The number of disk jobs, messages and replies that wait for [`Self::flush`].
