@@ -37,6 +37,8 @@ pub(crate) struct Load {
 #[derive(Debug)]
 pub(crate) struct Measured {
     pub(crate) counts: Counts,
+    /// The latency of each served request.
+    pub(crate) latencies: Vec<Duration>,
     /// The share of the time in which the generator's thread ran or waited for a core. Near 100, the generator and not
     /// the cluster may have set the result.
     pub(crate) generator_percent: Option<f64>,
@@ -58,7 +60,7 @@ impl Load {
         });
         let runnable = runnable_time().zip(runnable_before).map(|(after, before)| after - before);
         let generator_percent = runnable.map(|time| 100.0 * time.div_duration_f64(start.elapsed()));
-        Ok(Measured { counts: meter.counts(), generator_percent })
+        Ok(Measured { counts: meter.counts(), latencies: meter.take_latencies(), generator_percent })
     }
 }
 

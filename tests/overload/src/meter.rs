@@ -60,11 +60,17 @@ pub(crate) struct Meter {
     pub(crate) deadline: Duration,
     window: Range<Instant>,
     counts: Mutex<Counts>,
+    /// The latency of each served request.
+    latencies: Mutex<Vec<Duration>>,
 }
 
 impl Meter {
     pub(crate) fn new(deadline: Duration, window: Range<Instant>) -> Self {
-        Self { deadline, window, counts: Mutex::default() }
+        Self { deadline, window, counts: Mutex::default(), latencies: Mutex::default() }
+    }
+
+    pub(crate) fn take_latencies(&self) -> Vec<Duration> {
+        std::mem::take(&mut self.latencies.lock())
     }
 
     pub(crate) fn offer(&self, now: Instant) {
@@ -81,7 +87,10 @@ impl Meter {
         counts.unsent += u64::from(outcome == Err(Failure::Unsent));
         match outcome {
             _ if now > due + self.deadline => counts.timeouts += 1,
-            Ok(()) => counts.served += 1,
+            Ok(()) => {
+                counts.served += 1;
+                self.latencies.lock().push(now.saturating_duration_since(due));
+            }
             Err(Failure::Busy) => counts.busy += 1,
             Err(Failure::Timeout | Failure::Unsent) => counts.timeouts += 1,
             Err(Failure::Other(message)) => {

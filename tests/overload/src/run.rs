@@ -84,12 +84,14 @@ fn baseline(cluster: &Cluster, kind: Kind, options: &Options) -> Result<Baseline
         let load = Load { kind, pace: Pace::Closed { in_flight }, deadline: LONG_DEADLINE, ramp: RAMP_MIN, window };
         await_idle(cluster)?;
         let cpu_before = cluster.cpu_time();
-        let counts = load.run(&cluster.addresses)?.counts;
+        let Measured { counts, latencies, .. } = load.run(&cluster.addresses)?;
+        let soon = latencies.iter().filter(|one| **one <= short_deadline(latency)).count();
+        let soon_percent = 100 * soon / latencies.len().max(1);
         interrupt::check()?;
         let cpu = 100.0 * cluster.cpu_time().saturating_sub(cpu_before).div_duration_f64(RAMP_MIN + window);
         let rate = counts.served as f64 / window.as_secs_f64();
         let failed = counts.busy + counts.timeouts + counts.other;
-        details.push(format!("{rate:.0}/s with {in_flight} in flight ({cpu:.0} % CPU a node, {failed} failed)"));
+        details.push(format!("{rate:.0}/s with {in_flight} in flight ({cpu:.0} % CPU a node, {failed} failed, {soon_percent} % within the short deadline)"));
         best_per_s = best_per_s.max(rate);
     }
     eprintln!("# {}: {latency:.1?} without load; {}", kind.name(), details.join("; "));
@@ -142,7 +144,7 @@ fn overload(
     let window = window_of(kind, options, deadline.clamp(WINDOW_MIN, LONG_DEADLINE));
     let pace = Pace::Open { per_second: factor * baseline.best_per_s };
     let load = Load { kind, pace, deadline, ramp: (2 * deadline).clamp(RAMP_MIN, RAMP_MAX), window };
-    let (Measured { counts, generator_percent }, quiet, health) = observe(cluster, load, baseline.short_deadline)?;
+    let (Measured { counts, generator_percent, .. }, quiet, health) = observe(cluster, load, baseline.short_deadline)?;
     let seconds = window.as_secs_f64();
     let rate = |count: u64| count as f64 / seconds;
     Ok(Row {
