@@ -29,6 +29,11 @@ impl<S: AsyncWrite + Unpin> CorkedStream<S> {
         Self { stream, buffer: Vec::new(), written: 0, needs_flush: false }
     }
 
+    /// The wrapped stream.
+    pub const fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.buffer.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer[self.written..]))? {

@@ -42,6 +42,12 @@ pub struct Fault {
 }
 
 impl Fault {
+    /// The refusal of a request that could not end in time. Its text never varies, so HTTP/2 sends it only once.
+    #[must_use]
+    pub fn overloaded() -> Self {
+        Self::new(Reason::Busy, "this node is overloaded. This attempt changed nothing; try again later")
+    }
+
     /// The refusal of a node that stops. Clients don't take it for an overload.
     #[must_use]
     pub fn stopping() -> Self {

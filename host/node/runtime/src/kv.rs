@@ -82,6 +82,7 @@ impl KvService {
             Ok((checker.disclosure(&request, STATUS_BYTES_MAX), request))
         })?;
         request.retried |= retried;
+        handle.check_backlog(&request)?;
         request.connection = unread.connection(handle.node);
         let signer = handle.signer(&request);
         let mut reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;

@@ -16,7 +16,6 @@ use crate::service::convert::{self, Checker};
 use crate::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
-use mks_logic::protocol::error::OpError;
 use mks_proto::v1::{
     ErrorCause, ErrorDetail, SessionOperation, SessionRequest, SessionResponse, SessionResult, Welcome, session_result,
 };
@@ -47,8 +46,6 @@ const SMALL_RESULT_BYTES: usize = 64;
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
-
-const OVERLOADED: &str = "this node is overloaded. This attempt changed nothing; try again later";
 
 type InboundRequests = Streaming<SessionRequest>;
 
@@ -156,9 +153,8 @@ impl<I> Session<I> {
             let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit));
             let Some(SessionOperation { id, operation }) = self.waiting.next() else { break };
             match checker.session(operation).map_err(|fault| convert::allow_for_stall(&self.handle, fault)) {
-                Ok(request) if self.handle.backlogs.refuse(&request, &self.handle.limits) => {
-                    self.handle.metrics.reply(request.operation.kind(), &Err(OpError::Busy { operations: 0 }), 0);
-                    self.ready.push_back((convert::session_fault(id, Fault::new(Reason::Busy, OVERLOADED)), None));
+                Ok(request) if let Err(fault) = self.handle.check_backlog(&request) => {
+                    self.ready.push_back((convert::session_fault(id, fault), None));
                 }
                 Ok(mut request) => {
                     self.in_flight += 1;

@@ -61,8 +61,9 @@ impl AuthorityFilter {
     }
 
     /// Parses the next bytes from the client, and rewrites address lists in `:authority` headers in place. `data` need
-    /// not end at a frame boundary.
-    pub(super) fn pass(&mut self, mut data: &mut [u8]) {
+    /// not end at a frame boundary. Returns the number of calls that begin in it.
+    pub(super) fn pass(&mut self, mut data: &mut [u8]) -> usize {
+        let mut calls = 0;
         while !data.is_empty() {
             if self.padded {
                 let padding = usize::from(take(&mut data, 1)[0]);
@@ -83,9 +84,11 @@ impl AuthorityFilter {
                 if self.seen == HEAD_BYTES {
                     self.seen = 0;
                     self.open_frame();
+                    calls += usize::from(self.head[KIND] == HEADERS);
                 }
             }
         }
+        calls
     }
 
     fn open_frame(&mut self) {
@@ -305,7 +308,7 @@ mod tests {
     fn passed(bytes: &[u8], piece_bytes: usize) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
         let mut authorities = AuthorityFilter::new("preface".len());
-        bytes.chunks_mut(piece_bytes).for_each(|piece| authorities.pass(piece));
+        bytes.chunks_mut(piece_bytes).for_each(|piece| _ = authorities.pass(piece));
         bytes
     }
 

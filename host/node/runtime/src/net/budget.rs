@@ -34,7 +34,7 @@ pub struct BufferBudget {
     released: Notify,
     /// The announced length of the uploads that wait on HTTP/2 connections.
     pub(super) waiting_bytes: Arc<SharedLimit>,
-    /// The requests that were refused for lack of this memory, and that no metric has counted yet.
+    /// The requests that a port has refused, and that no metric has counted yet.
     refusals: AtomicU64,
     /// The response bytes that clients have not read yet, for each memory pool ([`super::Pool`]).
     pub(super) unread: [AtomicUsize; 2],
@@ -73,8 +73,12 @@ impl BufferBudget {
 
     /// Counts a request that gets no memory, and returns its error.
     pub(super) fn refuse(&self, message: impl Into<String>) -> Fault {
-        self.refusals.fetch_add(1, Ordering::Relaxed);
+        self.count_refusal();
         Fault::new(Reason::Busy, message)
+    }
+
+    pub(super) fn count_refusal(&self) {
+        self.refusals.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The number of refusals since the last call.

@@ -13,6 +13,7 @@ mod oversize;
 mod spare;
 mod call_limits;
 mod services;
+mod arrivals;
 mod incoming;
 mod serve;
 

@@ -1,5 +1,6 @@
 //! The HTTP/2 server for gRPC, with the limits and timeouts that a port open to untrusted clients needs.
 
+use super::arrivals::Queued;
 use super::authority::AuthorityFilter;
 use super::budget::BufferBudget;
 use super::call_limits::{
@@ -10,7 +11,7 @@ use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;
-use super::upload::{CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
+use super::upload::{CLIENT_TIMEOUT_MAX, CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
 use crate::net::{self, Admission, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
@@ -19,13 +20,13 @@ use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
+use hyper::{HeaderMap, Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use mks_format::fault::Fault;
 use mks_tls::{CorkedStream, Port, Stream};
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -163,14 +164,14 @@ impl Server {
             uploads: Arc::default(),
             used: AtomicBool::new(false),
         });
-        let served = Arc::clone(&served_connection);
+        let turns = ReadTurns::new(if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES });
+        let (served, reading) = (Arc::clone(&served_connection), turns.clone());
         let service = service_fn(move |request| {
-            let served_connection = Arc::clone(&served);
+            let (served_connection, queued) = (Arc::clone(&served), reading.queued());
             // hyper and tokio move a future several times, and this one has 2 KiB.
-            Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request).await) })
+            Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request, queued).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
-        let turns = ReadTurns::new(if port == Port::Peer { usize::MAX } else { CLIENT_TURN_BYTES });
         let pass = move |bytes: &mut [u8]| authorities.pass(bytes);
         let io = TokioIo::new(IncomingStream::new(&head, CorkedStream::new(stream), &turns, pass));
         let connection = protocol(port).serve_connection(io, service);
@@ -219,10 +220,9 @@ impl Server {
         let timeout = if request.uri().path() == INSTALL_PATH { INSTALL_TIMEOUT } else { self.limits.answer_timeout };
         let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
         let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
-        let has_one_message = request.uri().path().starts_with(KV_PATH) && refused.is_none();
-        let client_timeout = request.headers().get("grpc-timeout").and_then(|header| parse_timeout(header.as_bytes()));
-        let (mut head, body) = request.into_parts();
-        head.extensions.insert(CallBegan(Instant::now()));
+        let has_one_message = is_single_request(&request);
+        let client_timeout = client_timeout(&request);
+        let (head, body) = request.into_parts();
         let (body, budget) = (SizeLimitedBody::new(body, bytes_max, refused), Arc::clone(&self.budget));
         let mut body = MeteredBody::of_messages(body, budget, uploads, self.timeouts.message, client_timeout);
         let upload = has_one_message.then(|| body.keep());
@@ -253,11 +253,18 @@ struct ServedConnection {
 }
 
 impl ServedConnection {
-    async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
+    async fn call(&self, mut request: Request<Incoming>, queued: Option<Queued>) -> Response<Outgoing<Body>> {
         if self.admission == Admission::Spare && request.uri().path() != HEALTH_PATH {
             let busy = Status::from(Fault::too_many_connections());
             return Outgoing::wrap(busy.into_http(), Arc::clone(&self.unread));
         }
+        let now = Instant::now();
+        let is_late = |queued: Queued| queued.is_late(now, client_timeout(&request).unwrap_or(CLIENT_TIMEOUT_MAX));
+        if queued.is_some_and(is_late) && is_single_request(&request) {
+            self.server.budget.count_refusal();
+            return Outgoing::wrap(read_too_late(), Arc::clone(&self.unread));
+        }
+        request.extensions_mut().insert(CallBegan(queued.map_or(now, |queued| queued.arrived)));
         request.extensions_mut().insert(Arc::clone(&self.unread));
         let response = self.authorized(request).await;
         if is_accepted(&response) {
@@ -328,6 +335,25 @@ fn protocol(port: Port) -> http2::Builder<TokioExecutor> {
     protocol
 }
 
+/// Whether a call brings one request for data. A pipelined session brings many.
+fn is_single_request(call: &Request<Incoming>) -> bool {
+    call.uri().path().starts_with(KV_PATH) && call.uri().path() != SESSION_PATH
+}
+
+fn client_timeout(call: &Request<Incoming>) -> Option<Duration> {
+    parse_timeout(call.headers().get("grpc-timeout")?.as_bytes())
+}
+
+/// The refusal of a call that has waited too long in its socket. It is encoded only once, because a node sends it when
+/// it has no time left.
+fn read_too_late() -> Response<Body> {
+    static HEADERS: LazyLock<HeaderMap> =
+        LazyLock::new(|| Status::from(Fault::overloaded()).into_http::<Body>().into_parts().0.headers);
+    let mut response = Response::new(Body::empty());
+    *response.headers_mut() = HEADERS.clone();
+    response
+}
+
 /// The gRPC code of a trailers-only response.
 fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get(Status::GRPC_STATUS).map(|value| Code::from_bytes(value.as_bytes()))
@@ -383,6 +409,12 @@ mod tests {
     use tokio::time::timeout;
     use tonic::service::Routes;
     use tonic::service::interceptor::InterceptedService;
+
+    impl<R, W> crate::net::incoming::Socket for tokio::io::Join<R, W> {
+        fn unread_bytes(&self) -> u64 {
+            0
+        }
+    }
 
     /// Connects a test client to a gRPC server, and runs until the server closes the connection. If `calls` is true,
     /// the client makes one health check call.

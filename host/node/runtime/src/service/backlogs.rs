@@ -1,4 +1,4 @@
-//! Shares the event loop's long queues with the pipelined sessions, so that these refuse their excess cheaply.
+//! Shares the event loop's long queues with the gRPC handlers, so that these refuse their excess cheaply.
 //!
 //! A request that the event loop refuses has already taken two queues, a ticket and a token signer.
 

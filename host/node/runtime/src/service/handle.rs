@@ -246,6 +246,15 @@ impl Handle {
         receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
     }
 
+    /// Refuses a request that the event loop would refuse at once, at a fraction of the cost.
+    pub(crate) fn check_backlog(&self, request: &Request) -> Result<(), Fault> {
+        if !self.backlogs.refuse(request, &self.limits) {
+            return Ok(());
+        }
+        self.metrics.reply(request.operation.kind(), &Err(OpError::Busy { operations: 0 }), 0);
+        Err(Fault::overloaded())
+    }
+
     /// Counts the `keys` of a large call until the result is dropped. Thousands of connections could otherwise decode
     /// calls faster than the event loop refuses them.
     pub fn count_keys(

@@ -24,8 +24,8 @@ pub(super) fn of_ports(handle: &Handle) -> impl Iterator<Item = Warning> {
 pub(super) fn of_overload(handle: &Handle, state: &State) -> Option<Warning> {
     of_keyspace(handle, state).or_else(|| {
         handle.metrics.last_shed().filter(|at| at.elapsed() < OVERLOAD_SHOWN_FOR)?;
-        let text = "this node refuses requests with BUSY, because it has no room for more uploads, scans, calls with \
-                    many keys or unread answers. Let clients send fewer of those at once, or add nodes";
+        let text = "this node refuses requests with BUSY, because it can't read them in time, or has no room for more \
+                    uploads, scans, calls with many keys or unread answers. Slow down its clients, or add nodes";
         Some(Code::Overloaded.warn(text, "mks keyspace list"))
     })
 }
