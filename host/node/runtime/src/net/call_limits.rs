@@ -21,7 +21,7 @@ pub(super) const INSTALL_PATH: &str = "/mks.v1.Admin/InstallPlugin";
 /// The timeout of an upload, which is answered when the node has compiled the plugin and those before it.
 pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
-/// When the headers of a call have arrived in its socket, at the latest. Its client's timeout runs from then on, also while its message waits.
+/// When the headers of a call have arrived in its socket, at the latest. Its client's timeout runs from then on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallBegan(pub(crate) Instant);
 
