@@ -4,19 +4,59 @@ use super::status::delay_json;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::{units, warning};
-use mks_client::{Channel, Client, Retry};
-use mks_format::warning::severity_word;
+use futures_util::future::join_all;
+use mks_client::{Channel, Client, Error, Retry};
+use mks_format::warning::{Code, severity_word};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{DiagnoseRequest, DiagnoseResponse, Finding, NodeReport, Severity};
+use mks_proto::v1::{DiagnoseRequest, DiagnoseResponse, Finding, MemberStatus, NodeReport, Severity};
 use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a member may take to answer that does not answer gossip.
+const SILENT_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn doctor(client: &Client, output: &Output) -> Result<(), Failure> {
-    let ask = |mut admin: AdminClient<Channel>| async move { admin.diagnose(DiagnoseRequest {}).await };
-    let diagnosis = client.admin(Retry::Read, ask).await?;
+    let mut diagnosis = diagnose(client).await?;
+    add_starting_nodes(client, &mut diagnosis).await;
     let warnings = diagnosis.findings.iter().filter_map(|finding| finding.warning.as_ref());
     let worst = warnings.map(|warning| warning.severity()).max().filter(|worst| *worst > Severity::Note);
     output.result(&diagnosis_json(&diagnosis, worst), |_| diagnosis_text(&diagnosis))?;
     worst.map_or(Ok(()), |worst| Err(Failure::Unhealthy(worst)))
+}
+
+async fn diagnose(client: &Client) -> Result<DiagnoseResponse, Error> {
+    let ask = |mut admin: AdminClient<Channel>| async move { admin.diagnose(DiagnoseRequest {}).await };
+    client.admin(Retry::Read, ask).await
+}
+
+/// Replaces `NODE_DOWN` by a node's own reason if it is still starting. Until its epoch log runs, only its client port
+/// answers, so the other nodes can't ask it.
+async fn add_starting_nodes(client: &Client, diagnosis: &mut DiagnoseResponse) {
+    let is_down = |finding: &Finding, node: u64| {
+        finding.warning.as_ref().is_some_and(|warning| warning.code == Code::NodeDown.word() && warning.machine == node)
+    };
+    let mut down = if has_down_node(diagnosis) { client.members().await.unwrap_or_default() } else { Vec::new() };
+    down.retain(|member| diagnosis.findings.iter().any(|finding| is_down(finding, member.node)));
+    for (report, reason) in join_all(down.iter().map(|member| start_of(client, member))).await.into_iter().flatten() {
+        let place = diagnosis.findings.iter().position(|finding| is_down(finding, report.node)).unwrap_or_default();
+        diagnosis.findings.retain(|finding| !is_down(finding, report.node));
+        diagnosis.findings.insert(place, reason);
+        diagnosis.nodes.push(report);
+    }
+    diagnosis.nodes.sort_by_key(|report| report.node);
+}
+
+fn has_down_node(diagnosis: &DiagnoseResponse) -> bool {
+    diagnosis.findings.iter().flat_map(|finding| &finding.warning).any(|warning| warning.code == Code::NodeDown.word())
+}
+
+/// The report of a member that is starting, and what it waits for.
+async fn start_of(client: &Client, member: &MemberStatus) -> Option<(NodeReport, Finding)> {
+    let own = timeout(SILENT_WAIT, diagnose(&client.at([&member.client_address]).ok()?)).await.ok()?.ok()?;
+    let is_reason =
+        |finding: &Finding| finding.reporters == [member.node] && finding.warning.iter().any(warning::shows_start);
+    own.nodes.into_iter().find(|report| report.node == member.node).zip(own.findings.into_iter().find(is_reason))
 }
 
 fn diagnosis_json(diagnosis: &DiagnoseResponse, worst: Option<Severity>) -> Value {

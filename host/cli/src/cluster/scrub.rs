@@ -4,9 +4,9 @@ use crate::ui::failure::Failure;
 use crate::ui::follow::follow;
 use crate::ui::output::Output;
 use crate::ui::units;
+use crate::ui::warning::shows_start;
 use clap::Args;
 use mks_client::{Channel, Client, Retry};
-use mks_format::warning::Code;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DiskFault, ScrubProgress, ScrubRequest, ScrubStatus};
 use serde_json::{Value, json};
@@ -38,11 +38,10 @@ pub(crate) async fn scrub(client: &Client, args: &ScrubArgs, output: &Output) ->
 
 /// A scrub that finds damage makes the node restart, and the operator's next one may meet that start.
 async fn wait_while_starting(client: &Client, output: &Output) {
-    let starting = [Code::StoreOpening, Code::NoCluster, Code::DigestsLoading, Code::PluginsLoading].map(Code::word);
     let (began, mut is_announced) = (Instant::now(), output.is_json());
     while began.elapsed() < START_WAIT
         && let Ok(status) = client.status().await
-        && status.warning_details.iter().any(|warning| starting.contains(&warning.code.as_str()))
+        && status.warning_details.iter().any(shows_start)
     {
         if !std::mem::replace(&mut is_announced, true) {
             output.remark("the node is starting; the scrub waits for it");

@@ -1,7 +1,13 @@
 //! Formats a node's warning as text or as JSON.
 
-use mks_format::warning::{Warning, severity_word};
+use mks_format::warning::{Code, Warning, severity_word};
 use serde_json::{Value, json};
+
+/// Whether a node with this warning has not finished its start.
+pub(crate) fn shows_start(warning: &Warning) -> bool {
+    let starting = [Code::StoreOpening, Code::NoCluster, Code::DigestsLoading, Code::PluginsLoading];
+    starting.iter().any(|code| code.word() == warning.code)
+}
 
 pub(crate) fn json(warning: &Warning) -> Value {
     let Warning { code, text, command, machine, steps, .. } = warning;

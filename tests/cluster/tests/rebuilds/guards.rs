@@ -133,6 +133,22 @@ async fn a_node_that_was_prepared_for_a_recovery_heals_if_the_majority_returns()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_of_another_node_shows_that_a_survivor_has_lost_its_epoch_log() {
+    let mut cluster = with_two_copies().await;
+    remove(cluster.node(2), &["store/live/floor", "vote", "member", "member.copy"]);
+    let config = cluster.node(2).config_path().display().to_string();
+    assert_eq!(mks_slow(&["storage", "rebuild", "--config", &config]).status, 0);
+    cluster.nodes().take(2).for_each(Node::start);
+    let address = cluster.node(1).client_address().to_string();
+    let tells_them_apart = async |_: &Cluster| {
+        let found = mks_at(&address, &["doctor"]).text();
+        let is_down = |node: &str| found.contains(&format!("{node} does not answer gossip"));
+        found.contains("rebuild --lost-majority") && is_down("n3") && !is_down("n2")
+    };
+    cluster.eventually("the doctor names the way out for node 2", tells_them_apart).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuilt_survivor_follows_the_recovery_that_an_intact_one_begins() {
     let mut cluster = with_two_copies().await;
     remove(cluster.node(2), &["store/live/floor", "vote"]);
