@@ -28,6 +28,8 @@ pub struct Repository {
     /// The URL, as errors show it.
     pub(crate) url: String,
     pub(crate) lease: Duration,
+    /// Whether the place held a repository when it was opened. If it is empty later, it has probably been unmounted.
+    pub(crate) has_existed: bool,
 }
 
 /// What the top of a repository holds.
@@ -63,8 +65,8 @@ impl Repository {
     /// # Errors
     /// If the target is invalid or unreachable, if it has no repository, or if the key is not that of the repository.
     pub async fn open(target: &Target, key: Option<[u8; 32]>) -> Result<Self> {
-        let (repository, found) = Self::connect(target, key).await?;
-        if matches!(found, HeaderState::Nothing) {
+        let repository = Self::connect(target, key).await?;
+        if !repository.has_existed {
             let problem = format!("there is no backup repository in {}", repository.url);
             let remedy = "Check the folder or prefix. `mks backup create` creates a repository";
             return Err(Error::new(ErrorKind::NoRepository, problem, remedy));
@@ -79,21 +81,21 @@ impl Repository {
     pub async fn open_for_create(target: &Target, key: Option<[u8; 32]>) -> Result<Self> {
         target.location()?;
         target.check_encryption(key.is_some())?;
-        Ok(Self::connect(target, key).await?.0)
+        Self::connect(target, key).await
     }
 
-    async fn connect(target: &Target, key: Option<[u8; 32]>) -> Result<(Self, HeaderState)> {
+    async fn connect(target: &Target, key: Option<[u8; 32]>) -> Result<Self> {
         if key.is_some() || target.key_file.is_some() {
             target.check_encryption(key.is_some())?;
         }
         let repository = Self::on(store::open(target).await?, &target.url, key.as_ref());
         let found = repository.with_retries(RetryPolicy::of(OPEN_RETRY_TIME)).find().await?;
-        Ok((repository, found))
+        Ok(Self { has_existed: !matches!(found, HeaderState::Nothing), ..repository })
     }
 
     pub(crate) fn on(store: Arc<dyn Store>, url: &str, key: Option<&[u8; 32]>) -> Self {
         let files = Files { store, codec: Arc::new(Codec::new(key)), retries: RetryPolicy::of(RETRY_TIME) };
-        Self { files, url: shown(url), lease: LEASE }
+        Self { files, url: shown(url), lease: LEASE, has_existed: false }
     }
 
     pub(crate) fn with_retries(&self, retries: RetryPolicy) -> Self {

@@ -98,7 +98,7 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
 
     for (change, found) in [
         ("mv repo own", "no repository"),
-        ("mks backup create --to new --key-file backup.key; mv -T new repo", "another repository"),
+        ("mks backup create --to new --key-file backup.key; rm -rf repo; mv -T new repo", "another repository"),
     ] {
         shell.succeeds(change);
         let fails = async |_: &Cluster| shell.succeeds("mks status").contains(&format!("finds {found} in"));

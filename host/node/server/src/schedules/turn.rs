@@ -75,7 +75,8 @@ impl<'a> ScheduleTurn<'a> {
         let found = match Repository::open(target, key).await {
             Ok(repository) if self.is_own(&repository, last).await? => return Ok(repository),
             Ok(_) => "another repository",
-            Err(error) if error.kind() == ErrorKind::NoRepository => "no repository",
+            // A backup during which the place was unmounted may have left some files.
+            Err(error) if matches!(error.kind(), ErrorKind::NoRepository | ErrorKind::Foreign) => "no repository",
             Err(error) => return Err(error.into()),
         };
         bail!(

@@ -26,6 +26,11 @@ impl Repository {
         let header = Header { cluster, key_id: self.files.codec.key_id.clone() };
         let mut found = self.find().await?;
         if matches!(found, HeaderState::Nothing) {
+            if self.has_existed {
+                let problem = format!("the backup repository in {} has vanished", self.url);
+                let remedy = "Nothing was written. Check that this location is mounted";
+                return Err(Error::new(ErrorKind::NoRepository, problem, remedy));
+            }
             if self.files.put_new(HEADER, header.encode()).await? {
                 return Ok(());
             }

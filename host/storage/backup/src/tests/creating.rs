@@ -59,6 +59,17 @@ async fn an_unchanged_cluster_is_backed_up_without_reading_or_sending() {
 }
 
 /// Backs up as if all objects were too small for an index. Such an object is replaced, and never patched.
+#[tokio::test]
+async fn a_backup_starts_no_new_repository_where_one_has_vanished() {
+    let (folder, cluster) = (scratch(), Cluster::new(3, 10));
+    let (place, away) = (folder.path().join("mounted"), folder.path().join("away"));
+    cluster.back_up(&in_folder(&place, None).await, "a").await.unwrap();
+    let repository = in_folder(&place, None).await;
+    std::fs::rename(&place, away).unwrap();
+    assert!(failure(cluster.back_up(&repository, "b").await, ErrorKind::NoRepository).contains("has vanished"));
+    assert!(files_in(&place).is_empty());
+}
+
 async fn back_up_without_patches(cluster: &Cluster, repository: &Repository, name: &str) -> Created {
     repository.create_with(cluster, &named(name), ObjectSizes { indexed_min: usize::MAX, ..SMALL }).await.unwrap()
 }
