@@ -68,13 +68,21 @@ pub(crate) async fn wait_complete(cluster: &Cluster, id: u64) {
     let address = cluster.node(id).client_address().to_string();
     let answer = |command| {
         let output = mks(&["--addr", &address, "--json", command]);
-        if output.status == 0 { serde_json::from_slice::<serde_json::Value>(&output.stdout).ok() } else { None }
+        serde_json::from_slice::<serde_json::Value>(&output.stdout).ok().filter(|_| output.status == 0).ok_or(output)
+    };
+    let obstacle = |cluster: &Cluster| {
+        if !cluster.node(id).is_ready() {
+            return Some(format!("it is not ready: {:?}", answer("status").map(|status| status["warnings"].clone())));
+        }
+        let scrub = answer("scrub");
+        if !scrub.as_ref().is_ok_and(|scrub| ["damaged", "unreadable"].iter().all(|kind| scrub[kind] == 0)) {
+            return Some(format!("its scrub is not clean: {scrub:?}"));
+        }
+        let moves = answer("moves");
+        (!moves.as_ref().is_ok_and(|moves| moves["over"] == true)).then(|| format!("partitions move: {moves:?}"))
     };
     let is_complete = async |cluster: &Cluster| {
-        let is_clean = |scrub: serde_json::Value| ["damaged", "unreadable"].iter().all(|kind| scrub[kind] == 0);
-        cluster.node(id).is_ready()
-            && answer("scrub").is_some_and(is_clean)
-            && answer("moves").is_some_and(|moves| moves["over"] == true)
+        obstacle(cluster).inspect(|obstacle| println!("node {id} is not complete yet, because {obstacle}")).is_none()
     };
     cluster.eventually("the node is complete", is_complete).await;
 }
