@@ -27,6 +27,7 @@ mod regions;
 mod repair;
 mod restores;
 mod retries;
+mod scrub;
 mod sloppy;
 mod slow_nodes;
 mod solo;

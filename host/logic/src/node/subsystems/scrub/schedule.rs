@@ -82,15 +82,24 @@ impl Scrubber {
     /// Runs due tasks until one yields an action. `None`: no more tasks are due.
     pub(super) fn poll(&mut self, cx: &mut NodeContext<'_>) -> Option<Action> {
         while let Some(task) = self.next_due(cx) {
+            // On a slow disk one read of the periodic scrub follows the other, and this is the only idle moment.
+            if matches!(task, Task::Scan(_)) {
+                self.release_operator_if_idle();
+            }
             let action = self.start(cx, task);
             if action.is_some() {
                 return action;
             }
         }
+        self.release_operator_if_idle();
+        None
+    }
+
+    /// Ends the scrub that an operator requested, once its reads and the repairs that they caused are done.
+    fn release_operator_if_idle(&mut self) {
         let is_idle =
             self.suspects.is_empty() && self.requested.is_empty() && self.jobs.is_empty() && self.fetches.is_empty();
         self.operator_waits &= !is_idle;
-        None
     }
 
     fn next_due(&self, cx: &NodeContext<'_>) -> Option<Task> {
