@@ -19,6 +19,9 @@ const PERIOD_TARGETS: u64 = 4;
 const GROWTH_DIVISOR: u64 = 4;
 /// The rate of a flow is measured over about this time.
 const RATE_US: u64 = 1_000_000;
+/// A slow flow's window follows its rate in about this many intervals. Owners answer in bursts, so the rate of a single
+/// interval would make the window swing between its minimum and twice the right size.
+const RECENT_INTERVALS: u64 = 8;
 
 /// What a window must know about a request when it ends.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +68,23 @@ struct Rate {
     us: u64,
 }
 
+/// The work of the last few intervals. Its quotient is the window that keeps their rate at the target latency.
+#[derive(Clone, Copy, Debug, Default)]
+struct Recent {
+    /// The sum of the target latencies of the served requests, weighted by cost.
+    target_us: u64,
+    us: u64,
+}
+
+impl Recent {
+    /// Adds an interval, and lets the earlier ones fade so that all cover `horizon_us` at most.
+    fn add(&mut self, interval: Self, horizon_us: u64) {
+        let kept_us = self.us.min(horizon_us.saturating_sub(interval.us));
+        let kept = u128::from(self.target_us) * u128::from(kept_us) / u128::from(self.us.max(1));
+        *self = Self { target_us: kept as u64 + interval.target_us, us: kept_us + interval.us };
+    }
+}
+
 /// The wait for a flow's window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Wait {
@@ -108,6 +128,9 @@ pub struct Window {
     /// The writes that have missed their deadlines, each with the time until which it still counts.
     overdue: VecDeque<(MonoUs, Started)>,
     interval: Interval,
+    recent: Recent,
+    /// When the flow was last slow because of its load, or full. Its limit outlasts a short calm.
+    last_loaded: MonoUs,
     rate: Option<Rate>,
 }
 
@@ -128,6 +151,8 @@ impl Window {
             period_ends: 0,
             overdue: VecDeque::new(),
             interval: Interval::default(),
+            recent: Recent::default(),
+            last_loaded: 0,
             rate: None,
         }
     }
@@ -183,6 +208,8 @@ impl Window {
             let queues_us = deadline.saturating_sub(at + base_us) / QUEUES_DIVISOR;
             let target_us = base_us + queues_us.min(base_us + self.slack_us);
             let is_slow = latency_us > self.slow_us().min(target_us);
+            // The first request of a burst starts alone, but is committed together with the others.
+            let is_unloaded = is_unloaded && self.running - cost < self.min;
             let interval = &mut self.interval;
             interval.cost += cost;
             interval.slow += if is_slow { cost } else { 0 };
@@ -263,14 +290,24 @@ impl Window {
             let most_us = if is_slow && is_unloaded { self.slow_us() } else { self.base_us.unwrap_or(mean_us) };
             self.base_us = Some(mean_us.min(most_us));
         }
-        let needed = (ended.target_us / (now - ended.began) + self.min / GROWTH_DIVISOR).max(self.min);
-        self.limit = if is_slow && !is_unloaded {
-            Some(needed)
+        let last = Recent { target_us: ended.target_us, us: now - ended.began };
+        let horizon_us = RECENT_INTERVALS * self.target_us();
+        // Without load, the rate tells only how much the cluster can serve at least.
+        if !is_slow && !ended.was_full {
+            self.recent = Recent::default();
+        }
+        if is_slow || ended.cost > 0 {
+            self.recent.add(last, horizon_us);
+        }
+        let needed = |Recent { target_us, us }| (target_us / us + self.min / GROWTH_DIVISOR).max(self.min);
+        if is_slow && !is_unloaded {
+            (self.limit, self.last_loaded) = (Some(needed(self.recent)), now);
         } else if ended.was_full {
-            self.limit.map(|limit| needed.max(limit + self.min / GROWTH_DIVISOR))
-        } else {
-            None
-        };
+            self.limit = self.limit.map(|limit| needed(last).max(limit + self.min / GROWTH_DIVISOR));
+            self.last_loaded = now;
+        } else if now >= self.last_loaded + horizon_us {
+            self.limit = None;
+        }
         let target_us = ended.target_us.checked_div(ended.cost).unwrap_or(self.limited_target_us);
         self.limited_target_us = self.limit.map_or(0, |_| target_us);
     }
@@ -380,8 +417,33 @@ mod tests {
         let mut path = Path::new(100, 0);
         path.offer(20, 1_000);
         assert!(path.window.limit().is_some());
+        path.offer(1, 100);
+        assert!(path.window.limit().is_some(), "the flood may have paused only in its sockets");
+        assert_eq!(path.window.wait_behind(path.now, 1), None);
         path.offer(1, 200);
-        assert_eq!((path.window.limit(), path.window.wait_behind(path.now, 1)), (None, None));
+        assert_eq!(path.window.limit(), None);
+    }
+
+    #[test]
+    fn a_pause_of_the_owners_does_not_close_the_window() {
+        let mut path = Path::new(100, 0);
+        path.offer(20, 1_000);
+        let before = path.window.limit().unwrap();
+        path.running.iter_mut().for_each(|(ends, _)| *ends += 40 * MS);
+        path.free_at += 40 * MS;
+        for _ in 0..500 {
+            path.offer(20, 1);
+            assert!(path.window.limit() > Some(before / 2), "{:?} after {before}", path.window.limit());
+        }
+    }
+
+    #[test]
+    fn the_first_request_of_a_slow_burst_does_not_raise_the_latency_without_load() {
+        let (mut window, now) = (Path::new(100, 0).window, 100 * MS);
+        window.advance(now);
+        let burst = [(); 100].map(|()| window.start(now, 1, now + 5_000 * MS));
+        window.end(now + 200 * MS, burst[0], true);
+        assert_eq!(window.base_us, Some(100));
     }
 
     #[test]
