@@ -20,7 +20,7 @@ use mks_logic::salvage::Salvage;
 use mks_os::clock::NodeClock;
 use mks_os::lifecycle::{Lifecycle, Opened};
 use mks_runtime::driver::disk::{Disk, DiskParts, SharedDigests, StoreTimers};
-use mks_runtime::driver::event::Event;
+use mks_runtime::driver::event::{self, EventReceiver, EventSender};
 use mks_runtime::driver::event_loop::{self, EventLoopParts, ExitReason};
 use mks_runtime::driver::peer::{self, ControlPlane, LinkParts, PeerWire};
 use mks_runtime::gossip;
@@ -33,17 +33,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-/// The capacity of the event loop's queue of events. One event can carry many messages or disk results.
-const EVENTS_MAX: usize = 4_096;
 
 /// The socket and the queues from which the event loop gets its work.
 struct EventLoopInputs {
     gossip: UdpSocket,
-    events: mpsc::Sender<Event>,
-    event_queue: mpsc::Receiver<Event>,
+    events: EventSender,
+    event_queue: EventReceiver,
     queues: CallQueues,
 }
 
@@ -72,7 +69,7 @@ impl BootedNode {
         tasks: &mut JoinSet<()>,
     ) -> anyhow::Result<()> {
         let handle = front.handle.clone();
-        let (events, event_queue) = mpsc::channel(EVENTS_MAX);
+        let (events, event_queue) = event::queue();
         let control: Arc<dyn ControlPlane> = Arc::new(EpochLogControl(Arc::clone(&self.log)));
         let (peers_stop, peers_stopped) = watch::channel(false);
         let (event_loop_started, started) = watch::channel(false);

@@ -11,7 +11,7 @@
 mod publish;
 
 use crate::driver::disk::{Disk, SharedDigests};
-use crate::driver::event::{Event, PeerFrame};
+use crate::driver::event::{Event, EventReceiver, PeerFrame};
 use crate::driver::pauses::Pauses;
 use crate::driver::peer::{Link, LinkParts};
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
@@ -111,7 +111,7 @@ pub struct EventLoopParts {
     /// Operator requests to start a repair or a scrub.
     pub operators: mpsc::Receiver<OperatorCall>,
     /// Events from the disk threads and the peer streams.
-    pub events: mpsc::Receiver<Event>,
+    pub events: EventReceiver,
     /// The channel that delivers each new cluster state from Raft.
     pub states: watch::Receiver<Arc<State>>,
     /// Carries proposed log entries from the node's state machine to Raft.
@@ -223,7 +223,6 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
 
 impl EventLoop {
     async fn run_until(&mut self, stop: &mut watch::Receiver<bool>) -> ExitReason {
-        let mut events = Vec::with_capacity(EVENT_BATCH_MAX);
         let mut calls = Vec::with_capacity(CALL_BATCH_MAX);
         let mut view = interval(VIEW_PERIOD);
         view.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -239,9 +238,11 @@ impl EventLoop {
             let awaits_readers = self.unwritten_bytes > 0 && self.parts.node.waiting() > 0;
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return ExitReason::Stopped,
-                n = self.parts.events.recv_many(&mut events, EVENT_BATCH_MAX) => {
-                    if n == 0 { return ExitReason::Stopped; }
-                    events.drain(..).for_each(|event| self.event(event));
+                first = self.parts.events.recv() => {
+                    let Some(first) = first else { return ExitReason::Stopped };
+                    let further = self.parts.events.waiting();
+                    self.event(first);
+                    self.take_events(further);
                 }
                 n = self.parts.calls.recv_many(&mut calls, CALL_BATCH_MAX) => {
                     if n == 0 { return ExitReason::Stopped; }
@@ -296,28 +297,34 @@ impl EventLoop {
         let mut misses = 0;
         for _ in 0..GATHER_ROUNDS_MAX {
             // Under overload, the other tasks could deliver input faster than this loop gets its turn.
-            let has_backlog = self.parts.calls.len() >= CALL_BATCH_MAX || self.parts.events.len() >= EVENT_BATCH_MAX;
+            let has_backlog =
+                self.parts.calls.len() >= CALL_BATCH_MAX || self.parts.events.waiting() >= EVENT_BATCH_MAX;
             if has_backlog || misses == GATHER_MISSES_MAX || !(1..GATHER_OUTPUT_MAX).contains(&self.held_back()) {
                 return;
             }
             tokio::task::yield_now().await;
-            let events = self.parts.events.len();
+            let events = self.parts.events.waiting();
             let calls = self.parts.calls.len();
             if events + calls == 0 {
                 misses += 1;
                 continue;
             }
             self.gathered_nothing = 0;
-            for _ in 0..events.min(EVENT_BATCH_MAX) {
-                let Ok(event) = self.parts.events.try_recv() else { break };
-                self.event(event);
-            }
+            self.take_events(events);
             // The calls that were counted have all arrived before this reading.
             let now = self.parts.links.clock.now();
             for _ in 0..calls.min(CALL_BATCH_MAX) {
                 let Ok(call) = self.parts.calls.try_recv() else { break };
                 self.call(now, call);
             }
+        }
+    }
+
+    /// Handles `count` events that have arrived, or one batch of them.
+    fn take_events(&mut self, count: usize) {
+        for _ in 0..count.min(EVENT_BATCH_MAX) {
+            let Some(event) = self.parts.events.try_recv() else { return };
+            self.event(event);
         }
     }
 

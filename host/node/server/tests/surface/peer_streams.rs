@@ -9,7 +9,7 @@ use mks_logic::protocol::message::{Message, Tag};
 use mks_logic::protocol::timing::{DiskDelay, FrameTiming, SpeedReport};
 use mks_os::clock::NodeClock;
 use mks_proto::v1::Frame;
-use mks_runtime::driver::event::{Event, PeerFrame};
+use mks_runtime::driver::event::{self, Event, EventReceiver, PeerFrame};
 use mks_runtime::driver::peer::{self, ControlPlane, Link, LinkParts, Trust};
 use mks_runtime::net::Stopping;
 use mks_runtime::observe::metrics::Metrics;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 const SMALL: usize = 100;
@@ -65,8 +65,8 @@ struct Pair {
     /// The port to which the link connects.
     relays: TcpListener,
     peer_port: SocketAddr,
-    sender_events: mpsc::Receiver<Event>,
-    receiver_events: mpsc::Receiver<Event>,
+    sender_events: EventReceiver,
+    receiver_events: EventReceiver,
     _stop: watch::Sender<bool>,
 }
 
@@ -77,12 +77,12 @@ impl Pair {
         let trust = |node| Trust::new(NodeId(node), &CLUSTER_KEY.into(), Arc::clone(&handle.security));
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer_port = port.local_addr().unwrap();
-        let (events, receiver_events) = mpsc::channel(64);
+        let (events, receiver_events) = event::queue();
         let (_stop, stopped) = watch::channel(false);
         let (runs, stopping) = (watch::channel(true).1, Stopping::new(stopped));
         tokio::spawn(peer::serve(port, trust(1), handle.clone(), events, runs, Arc::new(NoRaft), stopping));
         let relays = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (events, sender_events) = mpsc::channel(64);
+        let (events, sender_events) = event::queue();
         let (metrics, clock) = (Metrics::new(), NodeClock::new(0));
         let parts =
             LinkParts { trust: trust(2), metrics, events, clock: Arc::clone(&clock), outbox_bytes_max: OUTBOX_BYTES };
@@ -192,7 +192,7 @@ mod real_time {
         let _first = pair.open_bulk().await;
         pair.link.set_round_trip(150_000);
         let _second = pair.open_bulk().await;
-        assert!(pair.sender_events.is_empty(), "the link has stayed up");
+        assert_eq!(pair.sender_events.waiting(), 0, "the link has stayed up");
     }
 
     #[tokio::test]
@@ -277,6 +277,6 @@ mod real_time {
             }
         })
         .await;
-        assert!(pair.sender_events.is_empty(), "the link broke");
+        assert_eq!(pair.sender_events.waiting(), 0, "the link broke");
     }
 }

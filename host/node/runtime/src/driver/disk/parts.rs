@@ -3,7 +3,7 @@
 use super::cancelled::CancelledJobs;
 use super::scrub;
 use super::timing::StoreTimers;
-use crate::driver::event::Event;
+use crate::driver::event::{Event, EventSender};
 use crate::observe::metrics::Metrics;
 use mks_logic::index::digest::Digests;
 use mks_logic::index::dots::DotAllocator;
@@ -16,7 +16,6 @@ use mks_registry::Shadows;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::sync::mpsc;
 
 /// The dependencies of the disk threads. Each thread has a clone.
 #[derive(Clone)]
@@ -49,7 +48,7 @@ pub struct DiskParts {
     /// The jobs that must not begin any more.
     pub cancelled: Arc<CancelledJobs>,
     /// Carries job results to the event loop.
-    pub events: mpsc::Sender<Event>,
+    pub events: EventSender,
 }
 
 impl DiskParts {

@@ -2,8 +2,8 @@
 
 use super::extra_readers::{ExtraReaders, ReadTime};
 use super::parts::{DiskParts, total_if_doubled};
-use mks_logic::protocol::job::{Done, Job, Outcome};
-use mks_logic::protocol::message::ReadOutcome;
+use crate::driver::event::result_bytes;
+use mks_logic::protocol::job::{Done, Job};
 use mks_os::priority;
 use parking_lot::Mutex;
 use std::mem::take;
@@ -45,7 +45,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
                     shared.0.stop_at_panic(|parts| _ = report(parts, vec![read(parts, &shared.1, job)]));
                 });
             } else {
-                bytes += value_bytes(done.push_mut(read(parts, time, job)));
+                bytes += result_bytes(done.push_mut(read(parts, time, job)));
                 if bytes >= GROUP_BYTES_MAX {
                     bytes = 0;
                     if !report(parts, take(&mut done)) {
@@ -65,10 +65,6 @@ fn read(parts: &DiskParts, time: &ReadTime, job: Job) -> Done {
     let done = parts.execute(job);
     time.observe(began.elapsed());
     done
-}
-
-fn value_bytes(done: &Done) -> usize {
-    if let Outcome::Found(ReadOutcome::Record(record)) = &done.outcome { record.value_bytes() } else { 0 }
 }
 
 /// Returns false if the calling thread must stop.

@@ -1,7 +1,7 @@
 //! Tests the disk threads beside a plugin that does not return until the test lets it.
 
 use super::*;
-use crate::driver::event::Event;
+use crate::driver::event::{self, Event, EventReceiver};
 use crate::observe::metrics::Metrics;
 use bytes::Bytes;
 use mks_logic::index::digest::DigestTable;
@@ -23,7 +23,7 @@ use mks_os::clock::NodeClock;
 use mks_registry::Shadows;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::Semaphore;
 
 const STUCK: u8 = 1;
 const OTHER: u8 = 2;
@@ -85,7 +85,7 @@ struct Rig {
     disk: Disk,
     plugins: Arc<Concat>,
     gate: Option<Sender<()>>,
-    events: mpsc::Receiver<Event>,
+    events: EventReceiver,
     outcomes: BTreeMap<JobId, Outcome>,
 }
 
@@ -101,7 +101,7 @@ impl Rig {
         let digests = DigestTable::open(&*store, [STUCK, OTHER].map(|keyspace| (key(keyspace).keyspace, 1))).unwrap();
         let (gate, closed) = channel();
         let plugins = Arc::new(Concat { gate: Mutex::new(closed), stuck_calls: Semaphore::new(0) });
-        let (sender, events) = mpsc::channel(64);
+        let (sender, events) = event::queue();
         let parts = DiskParts {
             me: mks_logic::model::id::NodeId(1),
             store,

@@ -6,7 +6,7 @@
 use super::dial::{PeerChannel, reason};
 use super::outbox::{LARGE_BYTES, OutboxSize, message_bytes};
 use super::{BULK_HEADER, MESSAGE_BYTES_MAX, Trust, clocks, convert, timing};
-use crate::driver::event::Event;
+use crate::driver::event::{Event, EventSender};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::Parent;
 use futures_util::stream::{self, Stream, StreamExt as _};
@@ -49,7 +49,7 @@ pub struct LinkParts {
     pub trust: Trust,
     pub metrics: Arc<Metrics>,
     /// Notifies the event loop when a link connects or breaks.
-    pub events: mpsc::Sender<Event>,
+    pub events: EventSender,
     /// The node's clock. Every frame to a peer carries the current time.
     pub clock: Arc<NodeClock>,
     /// The most bytes of values that are queued for one peer. A single message may be larger.
@@ -427,7 +427,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_oversized_message_is_dropped_and_the_largest_value_is_queued() {
-        let (events, _events) = mpsc::channel(1);
+        let (events, _events) = crate::driver::event::queue();
         let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
         // No server listens at the test peer's address, so sent messages stay in the outbox.
         let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };

@@ -3,7 +3,7 @@
 
 use super::trust::{challenge_of, check_not_removed};
 use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
-use crate::driver::event::{Event, PeerFrame};
+use crate::driver::event::{Event, EventSender, PeerFrame};
 use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
@@ -27,7 +27,7 @@ use mks_proto::v1::{
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
@@ -51,7 +51,7 @@ struct BootId(u128);
 struct PeerService {
     handle: Handle,
     marks: Arc<Marks>,
-    events: mpsc::Sender<Event>,
+    events: EventSender,
     control: Arc<dyn ControlPlane>,
     /// True once the event loop is receiving events.
     runs: watch::Receiver<bool>,
@@ -63,7 +63,7 @@ pub fn serve(
     listener: TcpListener,
     trust: Trust,
     handle: Handle,
-    events: mpsc::Sender<Event>,
+    events: EventSender,
     runs: watch::Receiver<bool>,
     control: Arc<dyn ControlPlane>,
     stopping: Stopping,
@@ -202,7 +202,7 @@ async fn receive_frames(
     frames: &mut Streaming<Frame>,
     observe_mark: impl Fn(u64),
     metrics: &Metrics,
-    events: &mpsc::Sender<Event>,
+    events: &EventSender,
 ) -> Result<(), Status> {
     // A new bulk stream follows no loss. After a loss, the peer opens its main stream again.
     if !is_bulk && events.send(Event::Arrived { peer: from }).await.is_err() {
