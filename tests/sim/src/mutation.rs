@@ -371,4 +371,6 @@ mutations! {
     CopiesStay, "copies-stay";
     /// Injected bug: the disk runs a read that its node has cancelled.
     CancelIgnored, "cancel-ignored";
+    /// Injected bug: the server does not tell its node that a call has ended.
+    CallLeftOpen, "call-left-open";
 }

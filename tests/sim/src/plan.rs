@@ -103,6 +103,8 @@ pub struct Plan {
     pub held_percent: u64,
     /// The percentage of requests whose callers leave before the reply.
     pub abandoned_percent: u64,
+    /// Whether clients also make calls of several gets.
+    pub calls: bool,
     /// Set if some ranges, scans and watches have a filter. It leaves out the multiples of this number.
     pub filter: Option<u8>,
     /// All clients pause together from time to time, for long enough that records are purged.

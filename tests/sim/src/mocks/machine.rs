@@ -11,12 +11,22 @@ use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::model::time::Now;
 use mks_logic::node::Node;
+use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::job::{JobId, WriteJob};
+use mks_logic::protocol::request::Request;
 use mks_logic::replica::Ports;
 use mks_logic::replica::scrub::StoredScrub;
 use mks_logic::salvage::Salvage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+/// A call of several gets on the server of a machine.
+#[derive(Debug)]
+pub struct Call {
+    pub get: Request,
+    pub unanswered: u64,
+    pub is_open: bool,
+}
 
 #[derive(Debug)]
 pub struct Machine {
@@ -58,6 +68,8 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The disk jobs that the node has cancelled, and that have not ended.
     pub cancelled: BTreeSet<JobId>,
+    /// The calls of several gets that wait for their turn on this node, or have it.
+    pub calls: BTreeMap<Ticket, Call>,
     /// The CRDT operations that this node has run. Only the injected bug `Mutation::ApplyAgain` uses them.
     pub operations: Vec<Bytes>,
     /// The epoch up to which the injected bug `Mutation::PurgeEarly` has purged tombstones.
@@ -115,6 +127,7 @@ impl Machine {
             log_lag_until: 0,
             waiting: Vec::new(),
             cancelled: BTreeSet::new(),
+            calls: BTreeMap::new(),
             operations: Vec::new(),
             purged_early: Epoch(0),
             committing: false,

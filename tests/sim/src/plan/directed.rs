@@ -84,7 +84,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("batches", |seed| busy(seed, Workload::Batches, &[Fault::SlowLink]), &[Bug::BatchReversed]),
     scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
-    scenario("overload", overload::plan, &[Bug::CancelIgnored]),
+    scenario("overload", overload::plan, &[Bug::CancelIgnored, Bug::CallLeftOpen]),
     scenario("sessions", sessions, &[Bug::SessionForgets]),
     scenario(
         "only-hints",

@@ -156,6 +156,7 @@ impl Plan {
             sessions_percent: SESSIONS_PERCENT,
             held_percent: 2,
             abandoned_percent: 0,
+            calls: false,
             ..Self::calm(seed)
         }
         .variants()

@@ -42,6 +42,7 @@ impl Plan {
             touches: false,
             held_percent: 0,
             abandoned_percent: 0,
+            calls: false,
             filter: None,
             paxos: None,
             backups: false,

@@ -97,6 +97,11 @@ impl World {
         let machine = &mut self.sim.machines[id.0 as usize - 1];
         if let Input::Done(done) = &input {
             machine.cancelled.remove(&done.job);
+        } else if let Input::Closed(ticket) = &input {
+            machine.calls.remove(ticket);
+            if self.sim.plan.mutation == Some(Mutation::CallLeftOpen) {
+                return;
+            }
         }
         let now = machine.now(now_us);
         let Some(node) = &mut machine.node else { return };
@@ -150,7 +155,7 @@ impl World {
                 }
                 self.submit_job(id, job);
             }
-            Effect::Opened(_) => unreachable!("simulated calls have one request"),
+            Effect::Opened(ticket) => self.call_opened(id, ticket),
             Effect::Cancel(_) if mutation == Some(Mutation::CancelIgnored) => {}
             Effect::Cancel(job) => drop(self.machine(id).cancelled.insert(job)),
             Effect::Propose { .. } if self.sim.log.is_of_old_log(self.sim.machine(id).applied) => {}

@@ -24,6 +24,7 @@ impl World {
             return;
         }
         machine.waiting.clear();
+        machine.calls.clear();
         machine.committing = false;
         machine.wake_us = u64::MAX;
         machine.paused_until = 0;

@@ -1,5 +1,6 @@
 //! Routes the requests of simulated clients to nodes, and each reply back to the client that waits for it.
 
+mod calls;
 mod lists;
 mod touches;
 pub(super) mod filters;
@@ -50,6 +51,7 @@ impl World {
                 request.reach = self.mutated_reach(node, request.reach, !writes);
                 self.may_touch(&request);
                 self.may_filter(&request);
+                self.may_call(node, &request);
                 let request = self.mutated_write(request);
                 if let Some(held_us) = self.clients.holds_up(ticket, &self.sim) {
                     self.schedule(held_us, Event::Held(node, Ticket(HELD_TICKETS.start + ticket.0), Box::new(request)));
@@ -101,6 +103,9 @@ impl World {
         }
         if linearizable::TICKETS.contains(&ticket.0) {
             return self.register_replied(id, ticket, reply);
+        }
+        if calls::TICKETS.contains(&ticket.0) {
+            return self.call_replied(id, ticket);
         }
         if touches::TICKETS.contains(&ticket.0) {
             return self.touch_replied(ticket, reply);

@@ -34,7 +34,7 @@ impl Invariant for Bounds {
         Ok(())
     }
 
-    fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
         sim.count_checks(1);
         let load = process.load();
@@ -52,10 +52,12 @@ impl Invariant for Bounds {
         let further = if sim.plan.backups { limits.operations_max } else { 1 };
         let first_request = self.first_requests.get(&node).copied().unwrap_or(0);
         let operations = limits.operations_max.max(items).max(first_request) + further;
+        let is_opening = effects.iter().any(|effect| matches!(effect, Effect::Opened(_)));
+        let has_open_call = is_opening || sim.machine(node).calls.values().any(|call| call.is_open);
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX + ReceiptJob::RESERVE
             && load.waiting <= limits.operations_max
-            && (load.operations > 0 || load.reserved_bytes == 0)
+            && (load.operations > 0 || has_open_call || load.reserved_bytes == 0)
             && load.early <= limits.early_messages_max;
         // A write lingers beyond the limit for as long as its disk job allocates its dot.
         let fits = fits && load.lingering <= limits.lingering_max + load.jobs;

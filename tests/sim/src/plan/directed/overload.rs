@@ -11,5 +11,5 @@ use mks_logic::model::limits::Limits;
 pub(super) fn plan(seed: u64) -> Plan {
     let limits = Limits { window_min: 1, operations_max: 6, operations_bytes_max: 20_000, ..usual_limits() };
     let plan = busy(seed, Workload::Registers, &[Fault::DiskSlow, Fault::SlowLink]);
-    Plan { clients: 24, lists: true, abandoned_percent: 20, limits, ..plan }
+    Plan { clients: 24, lists: true, calls: true, abandoned_percent: 20, limits, ..plan }
 }
