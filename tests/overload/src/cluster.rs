@@ -1,15 +1,15 @@
 //! Three node processes on loopback, and what the operating system and their logs tell about them.
 
 use crate::cpu_cap::CpuCap;
-use crate::etcd;
 use crate::kind::Kind;
 use crate::options::Options;
+use crate::{etcd, interrupt};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 const NODES: u16 = 3;
@@ -21,6 +21,10 @@ const MEMORY_KILL_MIB: u64 = 2_048;
 const DOWN: &str = "does not answer gossip";
 /// The unit of the times in `/proc/PID/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// The nodes are idle if each uses less than [`IDLE_CPU_TIME`] in this time, on average.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_CPU_TIME: Duration = Duration::from_millis(15);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 struct Node {
@@ -122,6 +126,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until the nodes have done what an earlier load has left them, such as compactions and hints.
+    pub(crate) fn await_idle(&self) -> Result<()> {
+        let begun = Instant::now();
+        while begun.elapsed() < IDLE_WAIT_MAX {
+            let before = self.cpu_time();
+            std::thread::sleep(IDLE_INTERVAL);
+            interrupt::check()?;
+            if self.cpu_time().saturating_sub(before) < IDLE_CPU_TIME {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn cap_cpu(&self, percent: u32) -> Result<()> {
         for node in &self.nodes {
             if let Some(cap) = &node.cap {
@@ -145,7 +163,7 @@ impl Cluster {
     }
 
     /// The CPU time that a node has used so far, on average.
-    pub(crate) fn cpu_time(&self) -> Duration {
+    fn cpu_time(&self) -> Duration {
         let ticks = self.nodes.iter().filter_map(|node| cpu_ticks(&node.proc_file("stat")?));
         CLOCK_TICK * ticks.sum::<u32>() / u32::from(NODES)
     }

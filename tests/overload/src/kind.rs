@@ -99,9 +99,10 @@ impl Kind {
         matches!(self, Self::Puts | Self::Gets | Self::Operations | Self::LinearizableWrites)
     }
 
-    /// The numbers of requests in flight with which the closed loop looks for the best rate.
-    pub(crate) fn concurrencies(self) -> [usize; 2] {
-        if self.is_pipelined() || self.is_comparison() { [128, 1_024] } else { [6, 24] }
+    /// The numbers of requests in flight with which the closed loop looks for the best rate. The first one
+    /// keeps the nodes busy already, and gives the normal latency.
+    pub(crate) fn concurrencies(self) -> &'static [usize] {
+        if self.is_pipelined() || self.is_comparison() { &[256, 1_024] } else { &[3, 8, 24] }
     }
 
     /// The most requests in flight in the open loop. It bounds the memory of the generator.

@@ -6,6 +6,7 @@
 mod kind;
 mod options;
 mod meter;
+mod baseline;
 mod call;
 mod etcd;
 mod pipeline;

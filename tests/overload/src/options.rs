@@ -20,10 +20,10 @@ pub(crate) struct Options {
     /// The offered rates, as multiples of the best rate
     #[arg(long, value_delimiter = ',', default_value = "2,10", value_parser = positive)]
     pub(crate) factors: Vec<f64>,
-    /// `short` (250 ms, or four times the latency without load), `long` (5 s), or milliseconds
+    /// `short` (eight times the normal latency, and 250 ms at least), `long` (5 s), or milliseconds
     #[arg(long, value_delimiter = ',', default_value = "short,long", value_parser = deadline)]
     pub(crate) deadlines: Vec<Deadline>,
-    /// The length of each measured window [default: 8 for writes. Reads: 1.5 for the best rate, else 2 to 5]
+    /// The length of each measured window [default: 8 for writes, 5 for reads]
     #[arg(long, value_parser = positive)]
     pub(crate) seconds: Option<f64>,
     /// The share of one core that each node may use: 10 or more, or 0 for no cap

@@ -1,7 +1,7 @@
 //! The quiet client: 20 puts and gets a second in a keyspace of its own, beside the overload.
 
 use crate::call;
-use crate::kind::{self, Request};
+use crate::kind::{self, Kind, Request};
 use crate::meter::percentile;
 use crate::options::LONG_DEADLINE;
 use mks_proto::v1::GetRequest;
@@ -34,7 +34,10 @@ pub(crate) fn get(number: u64) -> Request {
 }
 
 /// Sends requests to the nodes in turn from now until `end`, and waits for their answers.
-pub(crate) fn run(nodes: &[SocketAddr], load: Range<Instant>, end: Instant) -> std::io::Result<Quiet> {
+pub(crate) fn run(nodes: &[SocketAddr], beside: Kind, load: Range<Instant>, end: Instant) -> std::io::Result<Quiet> {
+    if beside == Kind::EtcdPuts {
+        return Ok(Quiet::default());
+    }
     call::runtime()?.block_on(async {
         let clients: Vec<_> = nodes.iter().map(call::client).collect();
         let schedule = std::iter::successors(Some(Instant::now()), |due| Some(*due + INTERVAL));

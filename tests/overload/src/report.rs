@@ -12,7 +12,7 @@ const SERVED_PERCENT_MIN: f64 = 80.0;
 const GENERATOR_PERCENT: f64 = 90.0;
 
 pub(crate) const HEADER: &str = "\
-kind                factor deadline offered/s served/s of best   BUSY/s timeout/s other/s anon MiB quiet: failed   p99 ms nodes after 2 s";
+kind                factor deadline offered/s served/s of best spread   BUSY/s timeout/s other/s anon MiB quiet: failed   p99 ms nodes after 2 s";
 
 /// One run. The rates are requests per second within the measured window.
 #[derive(Debug, Serialize)]
@@ -22,7 +22,8 @@ pub(crate) struct Row {
     pub(crate) deadline_ms: u64,
     pub(crate) seconds: f64,
     pub(crate) cpu_percent: u32,
-    pub(crate) best_per_s: f64,
+    /// The best rate before and after the run. A run without a bound on its rate has the first one twice.
+    pub(crate) best_per_s: [f64; 2],
     #[serde(flatten)]
     pub(crate) rates: Rates,
     pub(crate) first_other_error: Option<String>,
@@ -61,14 +62,25 @@ impl Health {
 
 impl Row {
     fn served_percent(&self) -> f64 {
-        100.0 * self.rates.served_per_s / self.best_per_s
+        100.0 * self.rates.served_per_s / self.best_per_s[0].midpoint(self.best_per_s[1])
+    }
+
+    /// How far the two measurements of the best rate are from their mean.
+    fn spread_percent(&self) -> f64 {
+        let [before, after] = self.best_per_s;
+        100.0 * (before - after).abs() / (before + after)
+    }
+
+    pub(crate) fn has_rate_bound(&self) -> bool {
+        self.factor <= RATE_FACTOR_MAX
     }
 
     /// The bounds that the run has missed.
     pub(crate) fn misses(&self) -> Vec<String> {
         let mut misses = Vec::new();
         let needed = SERVED_PERCENT_MIN * self.factor.min(1.0);
-        if self.factor <= RATE_FACTOR_MAX && self.served_percent() < needed {
+        // A difference within the spread of the best rate itself is no miss.
+        if self.has_rate_bound() && self.served_percent() < needed * (1.0 - self.spread_percent() / 100.0) {
             misses.push(format!("served {:.1} % of the best rate, and not {needed:.0} %", self.served_percent()));
         }
         if self.health.peak_anonymous_mib >= MEMORY_LIMIT_MIB {
@@ -86,7 +98,7 @@ impl Row {
     /// What a reader should know before trusting the run. A note is no missed bound.
     fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        let factor = self.rates.offered_per_s / self.best_per_s;
+        let factor = self.rates.offered_per_s / self.best_per_s[0];
         if 100.0 * factor < GENERATOR_PERCENT * self.factor {
             notes.push(format!("the generator offered only {factor:.1} times the best rate"));
         }
@@ -105,12 +117,13 @@ impl Row {
             _ => "up",
         };
         format!(
-            "{:<19} {:>6} {:>5} ms {offered_per_s:>9.0} {served_per_s:>8.0} {:>5.0} % {busy_per_s:>8.0} \
+            "{:<19} {:>6} {:>5} ms {offered_per_s:>9.0} {served_per_s:>8.0} {:>5.0} % {:>4.0} % {busy_per_s:>8.0} \
              {timeouts_per_s:>9.0} {other_per_s:>7.0} {:>8} {:>13} {:>8.0} {nodes:<5} {}{}",
             self.kind.name(),
             self.factor,
             self.deadline_ms,
             self.served_percent(),
+            self.spread_percent(),
             self.health.peak_anonymous_mib,
             format!("{}/{}", self.quiet.failures, self.quiet.requests),
             self.quiet.p99_ms,
@@ -150,7 +163,7 @@ mod tests {
             deadline_ms: 250,
             seconds: 2.0,
             cpu_percent: 20,
-            best_per_s: 1_000.0,
+            best_per_s: [1_000.0; 2],
             rates: Rates { offered_per_s: factor * 1_000.0, served_per_s, ..Rates::default() },
             first_other_error: None,
             generator_percent: None,
@@ -163,6 +176,12 @@ mod tests {
     fn the_rate_has_a_bound_only_up_to_twice_the_load() {
         let misses = |factor, served| row(factor, served).misses().len();
         assert_eq!([misses(2.0, 800.0), misses(2.0, 799.0), misses(10.0, 0.0), misses(0.5, 500.0)], [0, 1, 0, 0]);
+    }
+
+    #[test]
+    fn the_lower_measurement_of_the_best_rate_sets_the_bound() {
+        let misses = |served| Row { best_per_s: [1_100.0, 900.0], ..row(2.0, served) }.misses().len();
+        assert_eq!([misses(721.0), misses(719.0)], [0, 1]);
     }
 
     #[test]
