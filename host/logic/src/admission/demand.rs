@@ -84,6 +84,8 @@ pub(crate) struct Demand {
     page_bytes: usize,
     /// How many values it may find at once, if it reads keys.
     values: usize,
+    /// The most that it reserves for several values. The gets of a call must fit beside the call's own grant.
+    values_bytes_max: usize,
     /// For the opening of a call: the operations that its requests will take later.
     pub(super) later_operations: usize,
 }
@@ -104,7 +106,8 @@ impl Demand {
             write => ((write.count() + own_bytes / BYTES_PER_COST) as u64, 0),
         };
         let (cost, operations, own_bytes) = (cost * requests as u64, operations * requests, own_bytes * requests);
-        Self { flow, cost, operations, own_bytes, page_bytes, values: FIRST_GETS_MAX.min(requests), later_operations }
+        let (values, values_bytes_max) = (FIRST_GETS_MAX.min(requests), limits.operations_bytes_max / 2);
+        Self { flow, cost, operations, own_bytes, page_bytes, values, values_bytes_max, later_operations }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.
@@ -113,8 +116,8 @@ impl Demand {
     }
 
     /// The memory to reserve, if a read of one key is expected to find `value_bytes`.
-    pub(super) const fn bytes(&self, value_bytes: usize) -> usize {
-        self.own_bytes + self.page_bytes + self.values * value_bytes
+    pub(super) fn bytes(&self, value_bytes: usize) -> usize {
+        self.own_bytes + self.page_bytes + (self.values * value_bytes).min(self.values_bytes_max.max(value_bytes))
     }
 }
 

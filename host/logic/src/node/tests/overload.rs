@@ -108,6 +108,15 @@ fn a_call_waits_as_a_whole_and_keeps_its_grant_until_it_is_closed() {
 }
 
 #[test]
+fn the_grant_of_a_call_leaves_room_for_its_first_get() {
+    // The values that a new flow expects are a quarter of this budget each.
+    let mut solo = node(Limits { operations_bytes_max: 32 << 10, ..Limits::default() });
+    let open = Request { part: CallPart::Opens { requests: 16 }, ..get() };
+    assert_eq!(submit(&mut solo, 1, open), [Effect::Opened(Ticket(1))]);
+    assert_eq!(jobs(&submit(&mut solo, 2, Request { part: CallPart::Continues, ..get() })), 1);
+}
+
+#[test]
 fn a_backlog_refuses_only_first_attempts_of_its_flow_that_would_wait_too_long() {
     let mut solo = node(Limits { operations_max: 4, ..Limits::default() });
     let limits = solo.node.view.limits.clone();

@@ -11,7 +11,8 @@ use futures_util::future::join_all;
 use mks_format::fault::Fault;
 use mks_format::token::session_at_home;
 use mks_logic::admission::{FIRST_GETS_MAX, GETS_AT_ONCE_MAX};
-use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::{CallPart, Request};
 use mks_proto::v1::{GetManyRequest, GetManyResponse};
 use prost::Message as _;
@@ -20,6 +21,10 @@ use std::time::{Duration, Instant};
 
 /// The size limit of all results together. It keeps a response below the 4 MiB that gRPC libraries accept by default.
 const RESULTS_BYTES_MAX: usize = 3 << 20;
+
+const fn is_busy(reply: &Reply) -> bool {
+    matches!(reply, Err(OpError::Busy { .. }))
+}
 
 /// Reads the keys in order, until all are read or the response is full. `timeout` is the transport's limit for the
 /// call.
@@ -46,6 +51,8 @@ pub async fn get_many(
         get.deadline_ms = Some(allowed_ms.saturating_sub(begun.elapsed().as_millis() as u64).max(1));
         (get.operation.key().cloned(), handle.signer(&get), handle.call(get).await)
     };
+    let mut first_again = gets.first().cloned();
+    let mut is_overloaded = false;
     let mut gets = gets.into_iter();
     let mut wave = FIRST_GETS_MAX;
     let mut results = Vec::new();
@@ -53,6 +60,12 @@ pub async fn get_many(
     let mut bytes = 0;
     'waves: while gets.len() > 0 {
         for (key, signer, mut reply) in join_all(gets.by_ref().take(wave).map(&read)).await {
+            // A wave of large values may lack memory even on an idle node. The client asks for the rest again.
+            if is_busy(&reply) && !is_overloaded {
+                let Some(get) = first_again.take().filter(|_| results.is_empty()) else { break 'waves };
+                (_, _, reply) = read(get).await;
+                is_overloaded = is_busy(&reply);
+            }
             caller.charge(&reply);
             match Arc::clone(&unread).hold(&mut reply) {
                 Ok(reservation) => reservations.push(reservation),

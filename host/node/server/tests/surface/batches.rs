@@ -39,6 +39,18 @@ async fn each_key_of_a_get_has_its_own_result_and_enters_the_session() {
 }
 
 #[tokio::test]
+async fn a_get_ends_before_a_refused_key_unless_its_first_key_is_refused_alone() {
+    let node = FakeNode::start().await;
+    let mut kv = node.kv().await;
+    for (names, expected) in
+        [(["a", "busy", "b"], &["absent"][..]), (["busy", "a", "busy"], &["BUSY", "absent", "BUSY"])]
+    {
+        let results = kv.get_many(get_many(names)).await.unwrap().into_inner().results;
+        assert_eq!(results.iter().map(outcome).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_get_with_an_invalid_key_reads_nothing() {
     let node = FakeNode::start().await;
     let too_many = GetManyRequest { keys: vec![key("a").unwrap(); 1_001], options: None };
