@@ -5,7 +5,9 @@ mod session;
 
 pub use session::SESSION_WINDOW;
 
-use crate::net::{CallBegan, CallLimits, OversizedMessages, Pool, Services, Stopping, Unread};
+use crate::net::{
+    CallBegan, CallLimits, OversizedMessages, Placeholder, Pool, Services, Stopping, Unread, long_response,
+};
 use crate::observe::metrics::Surface;
 use crate::observe::trace::Span;
 use crate::security::Caller;
@@ -27,8 +29,8 @@ use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
     BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
     GetManyRequest, GetManyResponse, GetRequest, GetResponse, PutIfRequest, PutKeepingTtlRequest, PutRequest,
-    PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, TouchRequest, ViewRequest,
-    ViewResponse, WatchRequest, WatchResponse, WriteResponse,
+    PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
+    TouchRequest, ViewRequest, ViewResponse, WatchRequest, WatchResponse, WriteResponse,
 };
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use session::Session;
@@ -106,17 +108,17 @@ impl KvService {
     }
 }
 
-fn streamed<T>(stream: T) -> Response<T> {
-    let mut response = Response::new(stream);
+/// Charges a response to the memory for scans and watches.
+fn streamed<T>(mut response: Response<T>) -> Response<T> {
     response.extensions_mut().insert(Pool::Streams);
     response
 }
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    type SessionStream = Session;
+    type SessionStream = Placeholder<SessionResponse>;
     type ScanStream = BoxStream<'static, Result<ScanResponse, Status>>;
-    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+    type WatchStream = Placeholder<WatchResponse>;
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put(message)).await?;
@@ -243,22 +245,25 @@ impl Kv for KvService {
             let items = convert::items(found, &signer);
             ScanResponse { items, count, next, partitions, partitions_left, filtered, filter_applied }
         };
-        Ok(streamed(chunks.map(move |chunk| chunk.map(response).map_err(Status::from)).boxed()))
+        Ok(streamed(Response::new(chunks.map(move |chunk| chunk.map(response).map_err(Status::from)).boxed())))
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
         let notices = watch::start(&self.handle, reader, plan).await?;
-        Ok(streamed(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
+        Ok(streamed(long_response(notices.map(|notice| Ok(convert::watched(notice?))))))
     }
 
-    async fn session(&self, request: Request<Streaming<SessionRequest>>) -> Result<Response<Session>, Status> {
+    async fn session(
+        &self,
+        request: Request<Streaming<SessionRequest>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
         let unread = self.unread(&request);
         let refused = request.extensions().get::<Arc<OversizedMessages>>().cloned().unwrap_or_default();
         let handle = self.handle.clone();
         let stopping = self.stopping.clone();
-        Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
+        Ok(long_response(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
     }
 }
 

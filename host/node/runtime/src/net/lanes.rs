@@ -7,12 +7,12 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub(super) const LANES: usize = 64;
+pub(crate) const LANES: usize = 64;
 /// A lane with less than the limit divided by this may exceed the limit.
 const MODEST_DIVISOR: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Lane(pub(super) usize);
+pub struct Lane(pub(crate) usize);
 
 impl Lane {
     #[must_use]

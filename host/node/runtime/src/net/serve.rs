@@ -7,6 +7,7 @@ use super::call_limits::{
     CallBegan, CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS, parse_timeout,
 };
 use super::incoming::{CLIENT_TURN_BYTES, IncomingStream, ReadTurns};
+use super::messages::with_real_body;
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
@@ -237,7 +238,7 @@ impl Server {
         if refused_undecoded(&response) {
             self.metrics.malformed(self.surface);
         }
-        response
+        with_real_body(response)
     }
 }
 

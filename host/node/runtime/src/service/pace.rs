@@ -1,6 +1,6 @@
 //! Limits the number of concurrent scans and watches on a node, and throttles their reads.
 
-use crate::net::{Lane, Portion, SharedLimit};
+use crate::net::{LANES, Lane, Portion, SharedLimit};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::limits::Limits;
 use mks_pacing::TokenBucket;
@@ -22,6 +22,8 @@ pub struct StreamLimits {
     watched: Slots,
     read_ahead: Slots,
     throttle: Throttle,
+    /// One read of each lane at a time waits for `throttle`, so keyspaces take turns.
+    throttled: [tokio::sync::Mutex<()>; LANES],
 }
 
 #[derive(Debug)]
@@ -68,7 +70,8 @@ impl StreamLimits {
         let watched = Slots::new(limits.watched_partitions_max);
         let pages = limits.operations_bytes_max / limits.page_bytes_max.max(1);
         let read_ahead = Slots::new(pages.min(limits.operations_max).min(limits.disk_jobs_max) / READ_AHEAD_DIVISOR);
-        Arc::new(Self { slots, watched, read_ahead, throttle: Throttle::new(rate) })
+        let throttled = std::array::from_fn(|_| tokio::sync::Mutex::default());
+        Arc::new(Self { slots, watched, read_ahead, throttle: Throttle::new(rate), throttled })
     }
 
     /// Reserves one of the node's slots for concurrent scans.
@@ -79,10 +82,11 @@ impl StreamLimits {
         self.slots.take(keyspace.into(), 1).ok_or(self.slots.max)
     }
 
-    /// Admits a watch of `partitions` partitions. `None` if that would exceed the node's limit on watched partitions.
+    /// Admits a watch of `partitions` partitions. `None` if that would exceed the node's limit on watched partitions,
+    /// and `keyspace` has its share of them.
     #[must_use]
-    pub fn watch(&self, partitions: u32) -> Option<Slot> {
-        self.watched.take(Lane::default(), partitions as usize)
+    pub fn watch(&self, keyspace: KeyspaceId, partitions: u32) -> Option<Slot> {
+        self.watched.take(keyspace.into(), partitions as usize)
     }
 
     /// Admits the early read of one page. `None` if the node's scans read enough pages ahead already.
@@ -90,10 +94,10 @@ impl StreamLimits {
         self.read_ahead.take(Lane::default(), 1)
     }
 
-    /// The read rate limiter that is shared by all scans, and by all watches that reread their keys to catch up.
-    #[must_use]
-    pub const fn throttle(&self) -> &Throttle {
-        &self.throttle
+    /// Counts `bytes` against the rate of all scans, and of all watches that reread their keys to catch up.
+    pub async fn throttle(&self, keyspace: KeyspaceId, bytes: u64) {
+        let _turn = self.throttled[Lane::from(keyspace).0].lock().await;
+        self.throttle.read(bytes).await;
     }
 }
 
@@ -115,7 +119,8 @@ impl Throttle {
 
     /// Counts `bytes` as read, and sleeps long enough to stay within the read rate limit.
     pub async fn read(&self, bytes: u64) {
-        if let Some(due) = self.due(Instant::now(), bytes) {
+        let now = Instant::now();
+        if let Some(due) = self.due(now, bytes).filter(|due| *due > now) {
             sleep_until(due).await;
         }
     }
@@ -139,6 +144,22 @@ mod tests {
         let due = (0..20).map(|_| throttle.due(begun, 500)).last().flatten();
         assert_eq!(due, Some(begun + Duration::from_secs(10) - BURST));
         assert_eq!(Throttle::new(None).due(begun, u64::MAX), None);
+    }
+
+    #[tokio::test]
+    async fn the_reads_of_one_keyspace_put_only_one_page_ahead_of_another_keyspace() {
+        let scans = StreamLimits::new(&Limits { scan_bytes_per_second: 1, ..Limits::default() });
+        let mut flood = [(); 100].map(|()| Box::pin(scans.throttle(KeyspaceId(1), 1_000)));
+        assert!(flood.iter_mut().all(|read| futures_util::FutureExt::now_or_never(read).is_none()));
+        let now = Instant::now();
+        assert!(scans.throttle.due(now, 1) < Some(now + Duration::from_secs(1_002)));
+    }
+
+    #[test]
+    fn the_watches_of_one_keyspace_refuse_none_of_another() {
+        let scans = StreamLimits::new(&Limits { watched_partitions_max: 512, ..Limits::default() });
+        let watches = [1, 1, 1, 2].map(|keyspace| scans.watch(KeyspaceId(keyspace), 256));
+        assert_eq!(watches.each_ref().map(Option::is_some), [true, true, false, true]);
     }
 
     #[test]

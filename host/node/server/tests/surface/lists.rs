@@ -217,7 +217,8 @@ async fn an_invalid_watch_or_one_over_the_limit_is_refused_with_the_cause() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let watch = || WatchRequest { key: note("", "notes", "a"), ..WatchRequest::default() };
-    let _full = node.handle.scans.watch(4_096).unwrap();
+    let keyspaces = node.handle.state.load().keyspaces.clone();
+    let _full = Vec::from_iter(keyspaces.keys().map(|keyspace| node.handle.scans.watch(*keyspace, 4_096)));
     for (request, word, piece) in [
         (WatchRequest::default(), "INVALID", "key is missing"),
         (WatchRequest { scope: 9, ..watch() }, "INVALID", "scope is 9"),

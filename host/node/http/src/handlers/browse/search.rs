@@ -86,7 +86,7 @@ impl<'a> Search<'a> {
         let pages = try_join_all(reads).await?;
         let bytes: u64 = pages.iter().flatten().map(|page| page.read_bytes).sum();
         self.read_bytes += bytes;
-        self.reader.handle.scans.throttle().read(bytes).await;
+        self.reader.handle.scans.throttle(first.keyspace, bytes).await;
         Ok(pages.into())
     }
 

@@ -165,7 +165,7 @@ impl Scan {
             }
             self.ahead.note(&page);
             let Page { found, count, rest, read_bytes } = page;
-            self.handle.scans.throttle().read(read_bytes).await;
+            self.handle.scans.throttle(self.plan.keyspace, read_bytes).await;
             self.throttle.read(read_bytes).await;
             bytes += found.iter().map(Listed::bytes).sum::<usize>();
             if bytes > CHUNK_BYTES_MAX && !chunk.found.is_empty() {

@@ -74,7 +74,7 @@ pub async fn start(
     let StreamClient { caller, unread, stopping, timeout } = reader;
     let keyspace = polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace;
     OpError::if_restoring(&handle.state.load(), keyspace).map_or(Ok(()), Err)?;
-    let slot = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
+    let slot = handle.scans.watch(keyspace, polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(
             "the clients of this node would watch more than {max} partitions (limits.watched_partitions_max); the \
@@ -223,7 +223,7 @@ impl Watch {
                 reservation.resize(polled.changes.iter().map(Listed::bytes).sum());
             }
             if polled.replayed_bytes > 0 {
-                handle.scans.throttle().read(polled.replayed_bytes).await;
+                handle.scans.throttle(request.operation.first_keyspace(), polled.replayed_bytes).await;
             }
             Ok((at, *polled, reservation))
         }));
