@@ -6,7 +6,6 @@
 mod kind;
 mod options;
 mod meter;
-mod baseline;
 mod call;
 mod etcd;
 mod pipeline;
@@ -16,6 +15,7 @@ mod cpu_cap;
 mod cluster;
 mod interrupt;
 mod setup;
+mod baseline;
 mod report;
 mod run;
 

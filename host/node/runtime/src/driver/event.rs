@@ -1,9 +1,8 @@
 //! The events that the disk threads and the peer streams send to the event loop, and their queue.
 //!
-//! The queue is limited by the size of its events. The logic counts a value only when it sees it, and disks and peers can
-//! deliver large values much faster than that.
+//! The queue is limited by the size of its events. The logic counts a value only when it sees it, and disks and peers
+//! can deliver large values much faster than that.
 
-use crate::driver::peer::message_bytes;
 use crate::observe::trace::Parent;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::{Clocks, MonoUs};
@@ -28,6 +27,8 @@ pub struct PeerFrame {
     /// The feature level that the peer supports.
     pub level: u32,
     pub messages: Vec<Message>,
+    /// The approximate size of the messages.
+    pub bytes: usize,
     /// The trace contexts of the traced requests.
     pub traces: Vec<(Tag, Parent)>,
 }
@@ -55,8 +56,8 @@ pub enum Event {
 impl Event {
     /// An event that is larger than the queue takes all of it.
     fn slots(&self) -> usize {
-        let bytes: usize = match self {
-            Self::Frame(frame) => frame.messages.iter().map(message_bytes).sum(),
+        let bytes = match self {
+            Self::Frame(frame) => frame.bytes,
             Self::Done(jobs) => jobs.iter().map(result_bytes).sum(),
             Self::Link { .. } | Self::Arrived { .. } | Self::StoreBroken(_) => 0,
         };
@@ -144,18 +145,17 @@ mod tests {
     use super::*;
     use futures_util::FutureExt as _;
     use mks_logic::model::time::Hlc;
-    use mks_logic::protocol::answer::Answer;
     use std::pin::pin;
 
     fn frame_with(bytes: usize) -> Event {
-        let reply = Ok(Answer::Viewed { answer: Some(vec![0; bytes].into()), revision: None, expires_ms: 0 });
         Event::Frame(PeerFrame {
             from: NodeId(1),
             clock: Hlc::ZERO.into(),
             timing: FrameTiming::default(),
             sent_us: None,
             level: 0,
-            messages: vec![Message::Forwarded { tag: Tag(1), reply }],
+            messages: Vec::new(),
+            bytes,
             traces: Vec::new(),
         })
     }

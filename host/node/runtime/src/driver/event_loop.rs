@@ -407,7 +407,7 @@ impl EventLoop {
         }
     }
 
-    fn frame(&mut self, PeerFrame { from, clock, timing, sent_us, level, messages, traces }: PeerFrame) {
+    fn frame(&mut self, PeerFrame { from, clock, timing, sent_us, level, messages, traces, .. }: PeerFrame) {
         if let (Some(sent_us), Some(link)) = (sent_us, self.links.get(&from)) {
             link.note_frame(sent_us);
         }

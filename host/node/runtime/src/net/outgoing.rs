@@ -3,6 +3,8 @@
 //!
 //! The body is handed over in small chunks, so that the node can tell a slow client from a stalled one.
 
+pub(super) mod messages;
+
 use super::unread::{Pool, Reservation, Unread, UnwrittenChunk};
 use bytes::Bytes;
 use hyper::Response;

@@ -7,8 +7,8 @@ use super::call_limits::{
     CallBegan, CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS, parse_timeout,
 };
 use super::incoming::{CLIENT_TURN_BYTES, IncomingStream, ReadTurns};
-use super::messages::with_real_body;
 use super::outgoing::Outgoing;
+use super::outgoing::messages::with_real_body;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;

@@ -18,7 +18,6 @@ mod server;
 mod wire;
 
 pub use link::{Link, LinkParts};
-pub(crate) use outbox::message_bytes;
 pub use server::{ControlPlane, serve};
 pub use trust::Trust;
 pub use wire::PeerWire;

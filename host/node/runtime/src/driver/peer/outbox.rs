@@ -51,7 +51,7 @@ impl OutboxSize {
 }
 
 /// The size of a message's values, plus an allowance for the rest.
-pub(crate) fn message_bytes(message: &Message) -> usize {
+pub(super) fn message_bytes(message: &Message) -> usize {
     let value = |version: &Version| version.value.as_ref().map_or(0, Bytes::len);
     64 + match message {
         Message::Write { write: Write { version, superseded, .. }, .. }

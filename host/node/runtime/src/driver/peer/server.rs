@@ -1,6 +1,7 @@
 //! The server on the peer port. It passes frames (batches of messages) from other nodes to the event loop. It passes
 //! control calls, such as votes and join requests, to the Raft layer.
 
+use super::outbox::message_bytes;
 use super::trust::{challenge_of, check_not_removed};
 use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
 use crate::driver::event::{Event, EventSender, PeerFrame};
@@ -227,7 +228,8 @@ async fn receive_frames(
             }
         }
         let traces = frame.traces.iter().filter_map(|one| Some((Tag(one.tag), Parent::parse(&one.traceparent)?)));
-        let frame = PeerFrame { from, clock, timing, sent_us, level, messages: good, traces: traces.collect() };
+        let bytes = good.iter().map(message_bytes).sum();
+        let frame = PeerFrame { from, clock, timing, sent_us, level, messages: good, bytes, traces: traces.collect() };
         if events.send(Event::Frame(frame)).await.is_err() {
             break;
         }

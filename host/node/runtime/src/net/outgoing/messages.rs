@@ -36,7 +36,7 @@ pub(crate) fn long_response<T: Message>(
 }
 
 /// Gives a [`long_response`] its body.
-pub(super) fn with_real_body(mut response: hyper::Response<Body>) -> hyper::Response<Body> {
+pub(crate) fn with_real_body(mut response: hyper::Response<Body>) -> hyper::Response<Body> {
     if let Some(RealBody(body)) = response.extensions_mut().remove() {
         *response.body_mut() = std::mem::take(&mut body.lock());
     }
