@@ -15,6 +15,7 @@ use crate::service::convert::{self, Checker, timeout_of};
 use crate::service::delete_range::delete_page;
 use crate::service::get_many::get_many;
 use crate::service::handle::Handle;
+use crate::service::status::await_start;
 use crate::service::stream::delivery::StreamClient;
 use crate::service::stream::scan::{self, ScanChunk};
 use crate::service::stream::watch;
@@ -38,6 +39,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
+
+/// A repeated call waits this long for a node that is starting, or for half of its time.
+const START_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The services of the client port: `Kv`, and the `others`.
 #[must_use]
@@ -71,9 +75,13 @@ impl KvService {
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
     ) -> Result<(Reply, TokenSigner), Fault> {
         let handle = &self.handle;
+        let retried = is_repeated(request.metadata());
+        // A retry policy has few attempts, and can't avoid a node that accepts connections.
+        if retried && let Ok(left) = time_left(&request) {
+            Box::pin(await_start(handle, left.map_or(START_WAIT_MAX, |left| START_WAIT_MAX.min(left / 2)))).await;
+        }
         let unread = self.unread(&request);
         let caller = Caller::of(&request)?;
-        let retried = is_repeated(request.metadata());
         let timeout = time_left(&request);
         let span = handle
             .tracer

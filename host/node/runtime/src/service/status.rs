@@ -26,6 +26,7 @@ pub use nodes::advice_if_lost;
 pub use plugins::{commands_for_order, disputed};
 pub use quorums::partition_counts;
 pub(crate) use quorums::request_fault;
+pub(crate) use ready::await_start;
 pub use ready::not_ready;
 pub use regions::{cut_regions, has_copies_in, layout_warnings, reachable_members, region_name};
 pub(crate) use speed::SpeedMonitor;

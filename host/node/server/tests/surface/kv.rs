@@ -1,7 +1,9 @@
 //! Tests the unary gRPC calls of the key-value API.
 
 use super::fake::{FakeNode, SINGLE, key};
+use super::warnings::edit_view;
 use bytes::Bytes;
+use mks_logic::model::id::Incarnation;
 use mks_proto::detail_of;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, Key, PutRequest, ReadOptions, WriteOptions, batch_result,
@@ -33,6 +35,23 @@ fn item(partition_key: impl Into<Bytes>, value: Option<&'static str>) -> BatchIt
 
 fn reason(status: &Status) -> (Code, String) {
     (status.code(), detail_of(status).map(|detail| detail.reason).unwrap_or_default())
+}
+
+#[tokio::test]
+async fn a_call_that_a_retry_policy_has_repeated_waits_for_a_starting_node() {
+    let node = FakeNode::start_loading().await;
+    let mut kv = node.kv().await;
+    let mut repeated = Request::new(put("k", "v"));
+    repeated.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
+    let mut first_attempts = kv.clone();
+    let start = async {
+        let refused = first_attempts.put(put("k", "v")).await.unwrap_err();
+        assert_eq!(reason(&refused), (Code::Unavailable, "NOT_ADMITTED".into()));
+        edit_view(&node, |view| view.incarnation = Incarnation(1));
+        node.handle.lifecycle.set_running();
+    };
+    let (written, ()) = tokio::join!(biased; kv.put(repeated), start);
+    assert_eq!(written.unwrap().into_inner().acks, 2);
 }
 
 #[tokio::test]

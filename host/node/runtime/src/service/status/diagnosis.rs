@@ -1,7 +1,7 @@
 //! Diagnoses the cluster by merging the warnings of all nodes into one list.
 
 use super::nodes::says_is_down;
-use super::ready::not_ready;
+use super::ready::{STARTING, has_code, not_ready};
 use super::{for_site, regions, speed, warnings};
 use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
@@ -17,8 +17,6 @@ use tokio::time::timeout;
 
 /// How long a diagnosis waits for a member that does not answer gossip. Most of those answer nothing.
 const SILENT_WAIT: Duration = Duration::from_millis(500);
-/// A node with one of these warnings runs, but takes no part in gossip yet.
-const STARTING: [Code; 4] = [Code::StoreOpening, Code::DigestsLoading, Code::PluginsLoading, Code::NotAdmitted];
 /// Without gossip, a node has these warnings about members that are well.
 const NEED_GOSSIP: [Code; 4] = [Code::NodeDown, Code::NodeNotConnected, Code::QuorumMissing, Code::RegionCut];
 
@@ -99,10 +97,6 @@ async fn report_of_silent(handle: &Handle, node: NodeId, address: &str) -> Optio
 
 fn is_starting(report: &NodeReport) -> bool {
     report.warnings.iter().any(|warning| has_code(warning, &STARTING))
-}
-
-fn has_code(warning: &Warning, codes: &[Code]) -> bool {
-    codes.iter().any(|code| code.word() == warning.code)
 }
 
 fn is_outage(warning: &Warning) -> bool {

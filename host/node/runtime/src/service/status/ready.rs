@@ -8,11 +8,31 @@ use mks_epoch_log::Behind;
 use mks_format::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::{MemberState, State};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A node with one of these warnings runs, but takes no part in gossip yet.
+pub(super) const STARTING: [Code; 4] =
+    [Code::StoreOpening, Code::DigestsLoading, Code::PluginsLoading, Code::NotAdmitted];
+const START_CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 /// Why load balancers should send this node no requests. `None`: it is ready.
 #[must_use]
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
     not_serving(handle).or_else(|| speed::not_ready(handle)).or_else(|| rebuilds::not_ready(handle))
+}
+
+pub(super) fn has_code(warning: &Warning, codes: &[Code]) -> bool {
+    codes.iter().any(|code| code.word() == warning.code)
+}
+
+/// Waits while this node is starting, but for `patience` at most.
+pub(crate) async fn await_start(handle: &Handle, patience: Duration) {
+    let is_starting = |warning: Warning| has_code(&warning, &STARTING) || has_code(&warning, &[Code::ClockUnchecked]);
+    let until = Instant::now() + patience;
+    while not_serving(handle).is_some_and(is_starting) && Instant::now() < until {
+        sleep(START_CHECK_PERIOD.min(patience)).await;
+    }
 }
 
 fn awaits_upgrade(handle: &Handle, state: &State) -> Warning {
