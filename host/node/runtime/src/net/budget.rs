@@ -32,7 +32,7 @@ pub struct BufferBudget {
     created: Instant,
     /// Wakes the first waiting upload.
     released: Notify,
-    /// The announced length of the uploads that wait on HTTP/2 connections.
+    /// What the uploads that wait on HTTP/2 connections may have sent already.
     pub(super) waiting_bytes: Arc<SharedLimit>,
     /// The requests that a port has refused, and that no metric has counted yet.
     refusals: AtomicU64,

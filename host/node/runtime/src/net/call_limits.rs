@@ -8,6 +8,8 @@ const OPERATOR_WAIT: Duration = Duration::from_secs(60);
 /// The server's timeout for a call is the longest allowed client deadline plus this margin. The margin covers slow
 /// uploads and sending the response.
 const CALL_GRACE: Duration = Duration::from_secs(5);
+/// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
+pub(super) const HEAD_BYTES: usize = 5;
 /// The allowance for the encoding of one batch item, beyond its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 64;
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;

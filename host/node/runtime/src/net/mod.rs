@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod pieces;
 mod files;
+mod call_limits;
 mod authority;
 mod lanes;
 mod budget;
@@ -11,7 +12,6 @@ mod unread;
 mod outgoing;
 mod oversize;
 mod spare;
-mod call_limits;
 mod services;
 mod arrivals;
 mod incoming;

@@ -2,6 +2,7 @@
 //!
 //! An ordinary call fails. A `Kv.Session` stream continues, and only the operations in that message fail.
 
+use super::call_limits::HEAD_BYTES;
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use mks_format::fault::{Fault, Reason};
@@ -13,9 +14,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Status};
-
-/// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
-const HEAD_BYTES: usize = 5;
 
 /// The oversized messages that a `Kv.Session` stream has rejected. Each entry holds the ids of the operations in one
 /// message, and the error to return for them.

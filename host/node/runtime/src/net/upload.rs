@@ -4,6 +4,7 @@
 //! charged as it arrives, concurrent uploads would all get a part of the memory, and none would finish.
 
 use super::budget::{BudgetShare, BufferBudget, Upload};
+use super::call_limits::HEAD_BYTES;
 use super::lanes::{Lane, Portion};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -37,7 +38,7 @@ const WAKE_MAX: Duration = Duration::from_secs(1);
 /// The uploads of one HTTP/2 connection that wait for memory.
 ///
 /// Their clients can each send one stream window. That must not fill the window of the connection, which the other
-/// calls need. The waiting uploads of all connections may fill the budget once; later ones would wait in vain.
+/// calls need. What the waiting uploads of all connections have sent may fill the budget once.
 #[derive(Debug, Default)]
 pub(super) struct WaitingUploads {
     bytes: AtomicUsize,
@@ -53,8 +54,8 @@ struct UnreadUpload {
 
 impl UnreadUpload {
     fn new(connection: Arc<WaitingUploads>, budget: &BufferBudget, upload: Upload) -> Option<Self> {
-        let place = budget.waiting_bytes.take(upload.lane, upload.bytes, budget.bytes_max)?;
         let sent = upload.bytes.min(STREAM_WINDOW_BYTES as usize);
+        let place = budget.waiting_bytes.take(upload.lane, sent, budget.bytes_max)?;
         let all = connection.bytes.fetch_add(sent, Ordering::Relaxed) + sent;
         let fits = all <= (CONNECTION_WINDOW_BYTES - STREAM_WINDOW_BYTES) as usize;
         fits.then_some(Self { connection, sent, _place_in_line: place })
@@ -113,7 +114,7 @@ pub struct MeteredBody<B> {
 impl<B> MeteredBody<B> {
     /// Wraps the body of an HTTP/1 request that has announced its `length`.
     pub fn of_length(body: B, budget: Arc<BufferBudget>, length: usize, lane: Lane) -> Self {
-        let mut metered = Self::new(body, budget, Framing { head: Framing::HEAD_BYTES, left: length, received: 0 });
+        let mut metered = Self::new(body, budget, Framing { head: HEAD_BYTES, left: length, received: 0 });
         metered.lane = lane;
         metered
     }
@@ -201,7 +202,7 @@ impl<B> MeteredBody<B> {
             (self.timer.sleep, self.progress, self.had_turn) = (None, None, false);
             self.share.note_received();
         } else if begins_message {
-            self.lane = Lane::of_message(data.get(Framing::HEAD_BYTES..).unwrap_or_default());
+            self.lane = Lane::of_message(data.get(HEAD_BYTES..).unwrap_or_default());
         }
         let unpaid = data.len().saturating_sub(self.prepaid);
         self.prepaid = self.prepaid.saturating_sub(data.len());
@@ -324,11 +325,9 @@ struct Framing {
 }
 
 impl Framing {
-    const HEAD_BYTES: usize = 5;
-
     /// The bytes that are still to come of the current message, if it is large.
     const fn left_if_large(&self) -> Option<usize> {
-        if self.head == Self::HEAD_BYTES && self.received + self.left > SMALL_BYTES { Some(self.left) } else { None }
+        if self.head == HEAD_BYTES && self.received + self.left > SMALL_BYTES { Some(self.left) } else { None }
     }
 
     /// Advances the position in the gRPC message stream by the bytes in `data`. Returns true if a message ends within
@@ -336,7 +335,7 @@ impl Framing {
     fn pass(&mut self, mut data: &[u8]) -> bool {
         let mut ended = false;
         while let Some((first, rest)) = data.split_first() {
-            if self.head < Self::HEAD_BYTES {
+            if self.head < HEAD_BYTES {
                 let length = (self.left << 8) | usize::from(*first);
                 self.left = if self.head == 0 { 0 } else { length };
                 self.head += 1;
@@ -348,7 +347,7 @@ impl Framing {
                 self.received += step;
                 data = &data[step..];
             }
-            if self.head == Self::HEAD_BYTES && self.left == 0 {
+            if self.head == HEAD_BYTES && self.left == 0 {
                 *self = Self::default();
                 ended = true;
             }
@@ -443,11 +442,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_as_many_uploads_wait_as_the_budget_holds() {
-        let budget = BufferBudget::new(5 << 20);
-        let mut bodies = [(); 4].map(|()| announced(&budget, &Arc::default(), 3 << 20));
-        assert_eq!(bodies[..3].iter_mut().map(waits).collect::<Vec<_>>(), [false, true, true]);
-        assert_eq!(mks_proto::detail_of(&read(&mut bodies[3]).unwrap().unwrap_err()).unwrap().reason, "BUSY");
+    async fn as_many_uploads_wait_as_the_budget_holds_stream_windows() {
+        let budget = BufferBudget::new(4 << 20);
+        let mut bodies = [(); 6].map(|()| announced(&budget, &Arc::default(), 3 << 20));
+        assert_eq!(bodies[..5].iter_mut().map(waits).collect::<Vec<_>>(), [false, true, true, true, true]);
+        assert_eq!(mks_proto::detail_of(&read(&mut bodies[5]).unwrap().unwrap_err()).unwrap().reason, "BUSY");
         assert_eq!(budget.take_refusals(), 1);
     }
 

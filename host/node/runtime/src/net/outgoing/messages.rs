@@ -3,6 +3,7 @@
 //! tonic keeps one buffer for a whole stream. After one large message, each open watch or session would hold that much
 //! memory until it ends, and no budget would count it.
 
+use crate::net::call_limits::HEAD_BYTES;
 use bytes::{BufMut as _, Bytes};
 use futures_util::stream::{Empty, empty};
 use futures_util::{Stream, StreamExt as _};
@@ -15,9 +16,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::Status;
 use tonic::body::Body;
-
-/// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
-const HEAD_BYTES: usize = 5;
 
 /// What a handler gives tonic in place of its stream.
 pub(crate) type Placeholder<T> = Empty<Result<T, Status>>;
