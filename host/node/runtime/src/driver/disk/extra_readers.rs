@@ -14,6 +14,8 @@ use tokio::runtime::{Builder, Runtime};
 
 /// The most bytes of the reads in flight for the writer thread, judged by its recent records.
 const BYTES_MAX: usize = 16 << 20;
+/// The largest record whose reads overlap for the reader threads.
+const OVERLAPPED_BYTES_MAX: usize = 1 << 20;
 /// Reads are slow if they take this long on average.
 const SLOW: Duration = Duration::from_micros(60);
 /// A longer read counts as this long, so that one preemption does not pass for a slow disk.
@@ -30,6 +32,12 @@ impl ReadTime {
     pub(super) fn observe(&self, took: Duration) {
         let (before, sample) = (self.0.load(Relaxed), took.min(COUNTED_MAX).as_nanos() as u64);
         self.0.store(before - before / AVERAGED + sample / AVERAGED, Relaxed);
+    }
+
+    /// Like [`Self::observe`], but a large record ends the overlap at once. It takes long even from a cache, and each
+    /// further thread would hold several copies of one.
+    pub(super) fn observe_sized(&self, took: Duration, bytes: usize) {
+        if bytes > OVERLAPPED_BYTES_MAX { self.0.store(0, Relaxed) } else { self.observe(took) }
     }
 
     pub(super) fn is_slow(&self) -> bool {
@@ -105,6 +113,16 @@ mod tests {
             time.is_slow()
         };
         assert_eq!([1_000, 10, 1, 2_000].map(observe), [false, true, true, false]);
+    }
+
+    #[test]
+    fn reads_of_large_records_are_no_slow_disk() {
+        let time = ReadTime::default();
+        let observe = |bytes| {
+            (0..100).for_each(|_| time.observe_sized(Duration::from_millis(20), bytes));
+            time.is_slow()
+        };
+        assert_eq!([100, 16 << 20].map(observe), [true, false]);
     }
 
     #[test]

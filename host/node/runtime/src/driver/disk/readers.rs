@@ -63,7 +63,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
 fn read(parts: &DiskParts, time: &ReadTime, job: Job) -> Done {
     let began = Instant::now();
     let done = parts.execute(job);
-    time.observe(began.elapsed());
+    time.observe_sized(began.elapsed(), result_bytes(&done));
     done
 }
 
