@@ -21,7 +21,9 @@ use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use demand::{FlowId, named_key, turn_key};
+use hashbrown::HashTable;
 use window::{SLACK_US, Wait};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Work that needs at most this much memory is small. It is admitted while large work has used up the budget.
 pub const SMALL_BYTES: usize = 64 << 10;
@@ -107,12 +109,24 @@ pub(crate) enum Verdict<W> {
     Refuse(Pending<W>),
 }
 
+/// Who waits for the reply to a request.
+pub(crate) trait Recipient: Copy + Ord {
+    /// A number that few others have.
+    fn number(self) -> u64;
+}
+
+fn hash_of(waiter: impl Recipient) -> u64 {
+    xxh3_64(&waiter.number().to_le_bytes())
+}
+
 /// Who waits for a request, with a number that rises with each request. A peer may send one request twice.
 type RequestKey<W> = (W, u64);
 
 #[derive(Debug)]
-struct Grant {
+struct Grant<W> {
+    waiter: W,
     flow: FlowId,
+    finds_value: bool,
     bytes: usize,
     later_operations: usize,
     /// `None` for a request that counts in a window through its call, or on the node that has forwarded it.
@@ -143,7 +157,7 @@ struct Candidate<W> {
 #[derive(Debug)]
 struct Flow<W> {
     window: Window,
-    /// The size of the largest value that recent reads or updates of one key have found. Zero in other flows.
+    /// The size of the largest stored value that recent requests for one key have found.
     value_bytes: usize,
     turns: Turns<u64>,
     queue: BTreeSet<(Turn, u64, W)>,
@@ -152,12 +166,20 @@ struct Flow<W> {
     refused: u64,
 }
 
-/// The grants and the waiting requests of one node. `W` says who waits for a reply.
+impl<W> Flow<W> {
+    /// Whether the window lets a request start. The flow may run the cost `share` unless it is in a slow start.
+    fn is_open(&self, demand: &Demand, share: u64) -> bool {
+        let value_cost = 1 + (self.value_bytes / BYTES_PER_COST) as u64;
+        self.window.is_open(share) && (!demand.finds_value || self.window.allows_estimate(value_cost))
+    }
+}
+
+/// The grants and the waiting requests of one node.
 #[derive(Debug)]
 pub(crate) struct Admission<W> {
     flows: BTreeMap<FlowId, Flow<W>>,
     requests: u64,
-    grants: BTreeMap<RequestKey<W>, Grant>,
+    grants: HashTable<Grant<W>>,
     reserved_bytes: usize,
     /// The operations that open calls may take.
     later_operations: usize,
@@ -180,7 +202,7 @@ impl<W> Default for Admission<W> {
         Self {
             flows: BTreeMap::new(),
             requests: 0,
-            grants: BTreeMap::new(),
+            grants: HashTable::new(),
             reserved_bytes: 0,
             later_operations: 0,
             unwritten_bytes: 0,
@@ -195,7 +217,7 @@ impl<W> Default for Admission<W> {
     }
 }
 
-impl<W: Copy + Ord> Admission<W> {
+impl<W: Recipient> Admission<W> {
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len()
     }
@@ -205,14 +227,18 @@ impl<W: Copy + Ord> Admission<W> {
     }
 
     pub(crate) fn has_grant(&self, waiter: W) -> bool {
-        self.grants.range((waiter, 0)..=(waiter, u64::MAX)).next().is_some()
+        self.grant_of(waiter).is_some()
+    }
+
+    fn grant_of(&self, waiter: W) -> Option<&Grant<W>> {
+        self.grants.find(hash_of(waiter), |grant| grant.waiter == waiter)
     }
 
     /// Gives a client's request its grant at once, unless it or an earlier one must wait.
     pub(crate) fn try_start(&mut self, now: MonoUs, client: (W, MonoUs), demand: &Demand, usage: Usage<'_>) -> bool {
         let flow = self.flow(demand.flow, usage.limits);
         flow.window.advance(now);
-        let (is_open, bytes) = (flow.window.is_open(0), demand.bytes(flow.value_bytes));
+        let (is_open, bytes) = (flow.is_open(demand, 0), demand.bytes(flow.value_bytes));
         let starts = is_open
             && self.waiting.is_empty()
             && self.has_room(demand, bytes, usage, false)
@@ -321,15 +347,15 @@ impl<W: Copy + Ord> Admission<W> {
 
     /// Notes that the request of `waiter` has found a value of this size. The next ones of its flow reserve as much.
     pub(crate) fn note_found(&mut self, waiter: W, bytes: usize) {
-        let Some((_, grant)) = self.grants.range((waiter, 0)..=(waiter, u64::MAX)).next() else { return };
-        if let Some(flow) = self.flows.get_mut(&grant.flow).filter(|_| grant.flow.class.finds_value()) {
-            flow.value_bytes = flow.value_bytes.max(bytes);
+        if let Some(id) = self.grant_of(waiter).filter(|grant| grant.finds_value).map(|grant| grant.flow) {
+            self.flows.entry(id).and_modify(|flow| flow.value_bytes = flow.value_bytes.max(bytes));
         }
     }
 
     /// Ends the grant of the request that gets `reply`, if it has one. Returns whether it is refused despite its grant.
     pub(crate) fn release(&mut self, now: MonoUs, waiter: W, reply: &Reply) -> bool {
-        let Some((Grant { flow: FlowId { class, .. }, started, .. }, flow)) = self.end_grant(waiter) else {
+        let Some((Grant { flow: FlowId { class, .. }, finds_value, started, .. }, flow)) = self.end_grant(waiter)
+        else {
             return false;
         };
         match started {
@@ -342,7 +368,7 @@ impl<W: Copy + Ord> Admission<W> {
             }
             None => {}
         }
-        if let (true, Ok(answer)) = (class.finds_value(), reply) {
+        if let (true, Ok(answer)) = (finds_value, reply) {
             flow.value_bytes = answer.read_bytes().max(flow.value_bytes - flow.value_bytes / VALUE_DECAY_DIVISOR);
         }
         let is_refused = matches!(reply, Err(OpError::Busy { .. }));
@@ -358,8 +384,8 @@ impl<W: Copy + Ord> Admission<W> {
     }
 
     /// Frees what a grant has reserved, apart from its place in the window.
-    fn end_grant(&mut self, waiter: W) -> Option<(Grant, &mut Flow<W>)> {
-        let (_, grant) = self.grants.extract_if((waiter, 0)..=(waiter, u64::MAX), |_, _| true).next()?;
+    fn end_grant(&mut self, waiter: W) -> Option<(Grant<W>, &mut Flow<W>)> {
+        let (grant, _) = self.grants.find_entry(hash_of(waiter), |grant| grant.waiter == waiter).ok()?.remove();
         self.reserved_bytes -= grant.bytes;
         self.later_operations -= grant.later_operations;
         self.flows.get_mut(&grant.flow).map(|flow| (grant, flow))
@@ -367,7 +393,7 @@ impl<W: Copy + Ord> Admission<W> {
 
     /// Forgets the flows of keyspaces that no longer exist, unless requests are running or waiting.
     pub(crate) fn forget_dropped(&mut self, exists: impl Fn(&KeyspaceId) -> bool) {
-        let is_used = |id: &FlowId| self.backlogged.contains(id) || self.grants.values().any(|grant| grant.flow == *id);
+        let is_used = |id: &FlowId| self.backlogged.contains(id) || self.grants.iter().any(|grant| grant.flow == *id);
         self.flows.retain(|id, _| exists(&id.keyspace) || is_used(id));
     }
 
@@ -418,11 +444,9 @@ impl<W: Copy + Ord> Admission<W> {
         let started = timing.map(|(now, deadline)| flow.window.start(now, cost, deadline));
         self.reserved_bytes += bytes;
         self.later_operations += demand.later_operations;
-        self.requests += 1;
-        self.grants.insert(
-            (waiter, self.requests),
-            Grant { flow: demand.flow, bytes, later_operations: demand.later_operations, started },
-        );
+        let Demand { flow, finds_value, later_operations, .. } = *demand;
+        let grant = Grant { waiter, flow, finds_value, bytes, later_operations, started };
+        self.grants.insert_unique(hash_of(waiter), grant, |grant| hash_of(grant.waiter));
     }
 
     /// Among the requests whose windows are open, the one whose keyspace has been served least. If there is no room for
@@ -438,9 +462,9 @@ impl<W: Copy + Ord> Admission<W> {
         // The queues of a busy flow delay the others too. Their windows must not shrink to nothing beside it.
         let share = largest_limit / 2;
         let candidates = self.backlogged.iter().filter_map(|id| {
-            let flow = self.flows.get(id).filter(|flow| flow.window.is_open(share))?;
+            let flow = self.flows.get(id)?;
             let (_, number, waiter) = *flow.queue.first()?;
-            let demand = &self.waiting.get(&(waiter, number))?.demand;
+            let demand = Some(&self.waiting.get(&(waiter, number))?.demand).filter(|one| flow.is_open(one, share))?;
             let rank = (*self.served.get(&id.keyspace)?, number, waiter);
             let bytes = demand.bytes(flow.value_bytes);
             let has_room = self.has_room(demand, bytes, usage, false);

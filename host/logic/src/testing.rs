@@ -447,8 +447,8 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
 }
 
 /// Builds the outcome of a local write that was allocated a dot with the given `counter`.
-pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
-    WriteOutcome::DotAllocated(crate::index::dots::Allocated { counter, skipped: 0 })
+pub(crate) const fn allocated(counter: u64, siblings_bytes: usize) -> WriteOutcome {
+    WriteOutcome::DotAllocated { dot: crate::index::dots::Allocated { counter, skipped: 0 }, siblings_bytes }
 }
 
 /// Builds the result that the local store returns after it has applied a CRDT write. `state` is the new CRDT state.

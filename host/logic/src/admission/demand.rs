@@ -35,7 +35,7 @@ impl Class {
         matches!(self, Self::Write | Self::Update)
     }
 
-    /// Whether a request holds a stored value, whose size is not known in advance.
+    /// Whether a request holds a stored value in any kind of keyspace.
     pub(super) const fn finds_value(self) -> bool {
         matches!(self, Self::Read | Self::Update)
     }
@@ -74,6 +74,8 @@ impl FlowId {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     pub(super) flow: FlowId,
+    /// Whether it works on a stored value, whose size is not known in advance.
+    pub(super) finds_value: bool,
     /// The work, without that for the values which a read will find.
     cost: u64,
     /// How much the request counts towards [`Limits::operations_max`].
@@ -91,7 +93,8 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
-    pub(crate) fn of(request: &Request, operations: usize, limits: &Limits) -> Self {
+    /// `puts_read` says whether even a plain put or delete reads the stored value of its key.
+    pub(crate) fn of(request: &Request, operations: usize, puts_read: bool, limits: &Limits) -> Self {
         let (requests, later_operations) = match request.part {
             CallPart::Opens { requests } => (requests as usize, GETS_AT_ONCE_MAX.min(requests as usize)),
             CallPart::Whole | CallPart::Continues => (1, 0),
@@ -107,7 +110,8 @@ impl Demand {
         };
         let (cost, operations, own_bytes) = (cost * requests as u64, operations * requests, own_bytes * requests);
         let (values, values_bytes_max) = (FIRST_GETS_MAX.min(requests), limits.operations_bytes_max / 2);
-        Self { flow, cost, operations, own_bytes, page_bytes, values, values_bytes_max, later_operations }
+        let finds_value = flow.class.finds_value() || flow.class == Class::Write && puts_read;
+        Self { flow, finds_value, cost, operations, own_bytes, page_bytes, values, values_bytes_max, later_operations }
     }
 
     /// The cost, if a read of one key is expected to find `value_bytes`.

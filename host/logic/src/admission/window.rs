@@ -22,6 +22,8 @@ const RATE_US: u64 = 1_000_000;
 /// A slow flow's window follows its rate in about this many intervals. Owners answer in bursts, so the rate of a single
 /// interval would make the window swing between its minimum and twice the right size.
 const RECENT_INTERVALS: u64 = 8;
+/// In a slow start, each served request makes room for this many more, apart from the one that takes its place.
+const SLOW_START_GROWTH: u64 = 2;
 
 /// What a window must know about a request when it ends.
 #[derive(Clone, Copy, Debug)]
@@ -123,6 +125,8 @@ pub struct Window {
     running: u64,
     /// The running cost that has started in the current period, and in the one before.
     counted: [u64; 2],
+    /// The cost that was served in the same two periods.
+    served: [u64; 2],
     period: u64,
     period_ends: MonoUs,
     /// The writes that have missed their deadlines, each with the time until which it still counts.
@@ -147,6 +151,7 @@ impl Window {
             base_us: None,
             running: 0,
             counted: [0; 2],
+            served: [0; 2],
             period: 0,
             period_ends: 0,
             overdue: VecDeque::new(),
@@ -170,6 +175,12 @@ impl Window {
     #[must_use]
     pub fn is_open(&self, share: u64) -> bool {
         self.limit.is_none_or(|limit| self.counted[0] + self.counted[1] < limit.max(share))
+    }
+
+    /// Whether a request may start that is only expected to cost `expected`. A burst of such requests begins with the
+    /// smallest window, and grows as their answers confirm the estimate.
+    pub(super) const fn allows_estimate(&self, expected: u64) -> bool {
+        self.counted[0] + self.counted[1] < self.min * expected + SLOW_START_GROWTH * (self.served[0] + self.served[1])
     }
 
     /// Notes that a request has had to wait.
@@ -219,6 +230,7 @@ impl Window {
         }
         self.stop_counting(started);
         self.advance(now);
+        self.served[0] += if was_served { cost } else { 0 };
     }
 
     /// Ends a request that has missed its deadline. If its work `goes_on` at the owners, it counts for one more target
@@ -246,9 +258,12 @@ impl Window {
             self.stop_counting(started);
         }
         if now >= self.period_ends {
+            let period_us = PERIOD_TARGETS * self.target_us();
+            let was_idle = now >= self.period_ends + period_us;
             self.period += 1;
             self.counted = [0, self.counted[0]];
-            self.period_ends = now + PERIOD_TARGETS * self.target_us();
+            self.served = [0, if was_idle { 0 } else { self.served[0] }];
+            self.period_ends = now + period_us;
         }
         // Requests that take longer than the interval must not look as if one interval had been enough for them.
         let has_result = self.interval.cost + self.interval.missed > 0 || self.running == 0;
@@ -316,7 +331,7 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::collections::VecDeque;
+    use alloc::vec::Vec;
 
     const MIN: u64 = 32;
     const MS: u64 = 1_000;
@@ -455,6 +470,19 @@ mod tests {
         window.note_waiting();
         window.advance(deadline + window.target_us());
         assert!(window.is_open(0) && window.running == 0);
+    }
+
+    #[test]
+    fn a_slow_start_triples_in_each_round_trip_and_begins_again_after_a_pause() {
+        let mut window = Window::new(MIN, SLACK_US);
+        let mut round_trip = |now| {
+            window.advance(now);
+            let start = || window.allows_estimate(1).then(|| window.start(now, 1, now + 5_000 * MS));
+            let started = Vec::from_iter(core::iter::from_fn(start));
+            started.iter().for_each(|one| window.end(now + MS, *one, true));
+            started.len()
+        };
+        assert_eq!([0, MS, 2 * MS, 1_000 * MS].map(&mut round_trip), [32, 96, 288, 32]);
     }
 
     #[test]

@@ -379,7 +379,7 @@ impl WriteOp {
                 self.is_overruled = true;
                 self.tally.ack(i);
             }
-            WriteOutcome::DotAllocated(Allocated { counter, skipped }) => {
+            WriteOutcome::DotAllocated { dot: Allocated { counter, skipped }, .. } => {
                 self.write.version.dot.counter = *counter;
                 self.stage = WriteStage::Replicating;
                 self.supersede_skipped(*skipped);

@@ -41,7 +41,7 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-use crate::admission::Admission;
+use crate::admission::{Admission, Recipient};
 use crate::cluster::State;
 use crate::cluster::gossip::{GossipSettings, Membership};
 use crate::coordinator::batch::{BatchOp, TimedOutBatches};
@@ -128,6 +128,16 @@ pub(crate) enum Waiter {
     List { page: Tag, read: usize },
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
+}
+
+impl Recipient for Waiter {
+    fn number(self) -> u64 {
+        match self {
+            Self::Client(Ticket(number)) | Self::Peer { tag: Tag(number), .. } => number,
+            // The others have no grant.
+            _ => 0,
+        }
+    }
 }
 
 /// Where to send a request's reply, paired with the request's deadline.

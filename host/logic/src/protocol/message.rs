@@ -213,7 +213,11 @@ pub enum WriteOutcome {
     Overruled,
     /// The coordinator's own store has assigned a dot to the new version and stored it. This write result never crosses
     /// the network.
-    DotAllocated(Allocated),
+    DotAllocated {
+        dot: Allocated,
+        /// The size of the other values that the record keeps. Each owner has to write them again.
+        siblings_bytes: usize,
+    },
     /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
         /// The new version, with its allocated dot. Its value is the updated CRDT state, unless the write was a delete.
@@ -262,7 +266,7 @@ impl WriteOutcome {
     #[must_use]
     pub const fn is_stored(&self) -> bool {
         matches!(self, Self::Stored | Self::StoredAfter(_) | Self::Overruled)
-            || matches!(self, Self::DotAllocated(_) | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
+            || matches!(self, Self::DotAllocated { .. } | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }
 

@@ -140,7 +140,7 @@ impl World {
             self.schedule_local(id, 5 * delay, ProcessEvent::Sync(group.into_iter().zip(outcomes).collect()));
         } else if mutation != Some(Mutation::AckBeforeCommit) {
             for (job, mut outcome) in group.into_iter().zip(outcomes) {
-                if let (Some(Mutation::OldName), WriteOutcome::DotAllocated(dot)) = (mutation, &mut outcome) {
+                if let (Some(Mutation::OldName), WriteOutcome::DotAllocated { dot, .. }) = (mutation, &mut outcome) {
                     dot.counter -= 1;
                     dot.skipped = 0;
                 }

@@ -109,7 +109,7 @@ impl WriteOp {
                 }
                 self.tally.set_spare(self.fallbacks.iter().filter(|s| s.answer.is_none()).count());
             }
-            WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
+            WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } => {}
             WriteOutcome::DedupAnswer(_) | WriteOutcome::DedupUnknown { .. } => {}
             WriteOutcome::NotApplied(_) | WriteOutcome::HasValue(_) => {}
             WriteOutcome::StoredAfter(_) | WriteOutcome::Overruled => {}

@@ -449,7 +449,10 @@ impl Node {
         if op.is_ordered() {
             deferred.into_iter().for_each(|owner| self.send_write(step, tag, Some(owner)));
         }
-        if let WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } = outcome {
+        if let WriteOutcome::DotAllocated { siblings_bytes, .. } = outcome {
+            self.note_found(tag, *siblings_bytes);
+        }
+        if let WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } = outcome {
             // The local store has allocated the dot, so the write can go to the other owners.
             self.send_write(step, tag, None);
         }

@@ -39,7 +39,7 @@ fn solo() -> Solo {
 
 fn allocate_dot(solo: &mut Solo, effects: &[Effect], counter: u64) -> Vec<Effect> {
     let job = own_write(effects).0;
-    solo.feed(done(job, Outcome::Written(allocated(counter))))
+    solo.feed(done(job, Outcome::Written(allocated(counter, 0))))
 }
 
 fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Effect> {

@@ -1,7 +1,7 @@
 //! Tests of a node that gets more than it can serve: which requests wait, which are refused, and what is cancelled.
 
 use super::coordinator::{N2, get, put};
-use super::solo::{Solo, own_read, reply, sends, tag};
+use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::admission::Overload;
 use crate::cluster::LEVEL;
 use crate::model::id::{Key, KeyspaceId};
@@ -13,7 +13,7 @@ use crate::protocol::message::{Message, Tag, Want, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::page::{Listing, Show, Span};
 use crate::protocol::request::{CallPart, Request};
-use crate::testing::{FIRST, done, formed, key};
+use crate::testing::{CARTS, FIRST, allocated, done, formed, key};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -23,6 +23,11 @@ fn node(limits: Limits) -> Solo {
     let mut state = formed(3, (3, 2, 2));
     state.level = LEVEL;
     Solo::bounded(1, &state, limits)
+}
+
+/// Limits whose smallest window is so large that no slow start holds a request back.
+fn without_slow_start() -> Limits {
+    Limits { window_min: 10_000, ..Limits::default() }
 }
 
 fn submit(solo: &mut Solo, ticket: u64, request: Request) -> Vec<Effect> {
@@ -92,8 +97,28 @@ fn a_thousand_ranges_read_only_as_many_pages_as_the_budget_holds() {
 }
 
 #[test]
+fn a_burst_starts_slowly_unless_the_size_of_its_work_is_known() {
+    let cart = put_of(Key { keyspace: CARTS, ..key("cart") }, 1);
+    let begun = [get(), cart, put("v")].map(|request| {
+        let mut solo = node(Limits::default());
+        (0..1_000).map(|ticket| jobs(&submit(&mut solo, ticket, request.clone()))).sum::<usize>()
+    });
+    assert_eq!(begun, [32, 32, 1_000]);
+}
+
+#[test]
+fn small_puts_reserve_the_size_of_the_siblings_that_earlier_ones_have_found() {
+    let mut solo = node(Limits { operations_bytes_max: 20 * MIB, ..Limits::default() });
+    let request = put_of(Key { keyspace: CARTS, ..key("cart") }, 1);
+    let first = submit(&mut solo, 0, request.clone());
+    solo.feed(done(own_write(&first).0, Outcome::Written(allocated(1, 6 * MIB))));
+    let begun: usize = (1..1_000).map(|ticket| jobs(&submit(&mut solo, ticket, request.clone()))).sum();
+    assert_eq!(begun, 3);
+}
+
+#[test]
 fn a_call_waits_as_a_whole_and_keeps_its_grant_until_it_is_closed() {
-    let mut solo = node(Limits { operations_bytes_max: MIB, ..Limits::default() });
+    let mut solo = node(Limits { operations_bytes_max: MIB, ..without_slow_start() });
     let open = Request { part: CallPart::Opens { requests: 100 }, ..get() };
     let opened: Vec<_> = (0..9).flat_map(|ticket| submit(&mut solo, ticket, open.clone())).collect();
     assert_eq!(opened, (0..7).map(|ticket| Effect::Opened(Ticket(ticket))).collect::<Vec<_>>());
@@ -171,7 +196,7 @@ fn a_write_that_times_out_while_requests_wait_gets_hints_only_for_owners_that_st
 
 #[test]
 fn open_calls_are_promised_only_half_of_the_operations() {
-    let mut solo = node(Limits { operations_max: 1_000, ..Limits::default() });
+    let mut solo = node(Limits { operations_max: 1_000, ..without_slow_start() });
     let open = Request { part: CallPart::Opens { requests: 200 }, ..get() };
     assert_eq!((0..6).flat_map(|ticket| submit(&mut solo, ticket, open.clone())).count(), 4);
     assert_eq!(jobs(&submit(&mut solo, 6, get())), 1);
@@ -197,7 +222,7 @@ fn a_write_passes_a_read_of_its_keyspace_that_waits_for_slow_clients() {
 
 #[test]
 fn a_queue_that_lacks_operations_evicts_from_the_flow_that_has_the_most_of_them() {
-    let mut solo = node(Limits { operations_max: 100, ..Limits::default() });
+    let mut solo = node(Limits { operations_max: 100, ..without_slow_start() });
     (0..100).for_each(|ticket| drop(submit(&mut solo, ticket, get())));
     let open = Request { part: CallPart::Opens { requests: 60 }, ..get() };
     assert_eq!(submit(&mut solo, 100, put_of(key("large"), MIB)), []);

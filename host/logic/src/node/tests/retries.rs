@@ -25,7 +25,7 @@ fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let cart = Key { keyspace: CARTS, ..key("cart") };
     let sent = solo.submit(put(cart.clone(), "v"));
-    solo.feed(done(own_write(&sent).0, Outcome::Written(allocated(40))));
+    solo.feed(done(own_write(&sent).0, Outcome::Written(allocated(40, 0))));
     assert!(matches!(reply(&solo.after(101)), Some(Err(OpError::Timeout { acks: 1, .. }))));
     let first = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 40 };
     let context: Context = [first].into_iter().collect();

@@ -167,7 +167,7 @@ impl WorkingCopy {
             && let Some(id) = job.write.receipt
         {
             let Version { mut dot, written, epoch, .. } = job.write.version;
-            if let WriteOutcome::DotAllocated(allocated) = outcome {
+            if let WriteOutcome::DotAllocated { dot: allocated, .. } = outcome {
                 dot.counter = allocated.counter;
             }
             self.receipts.push(Receipt {
@@ -221,17 +221,21 @@ impl WorkingCopy {
             return WriteOutcome::StaleTimestamp { latest };
         }
         let mut version = job.write.version.clone();
-        let mut outcome = WriteOutcome::Stored;
+        let mut new_dot = None;
         if let Some(clock) = job.allocate_dot {
             let Some(allocated) = dots.next(self.highest_counter(job), clock) else {
                 return WriteOutcome::Refused(Refused::Damaged);
             };
             version.dot.counter = allocated.counter;
-            outcome = WriteOutcome::DotAllocated(allocated);
+            new_dot = Some(allocated);
             self.superseded.add_preceding(version.dot, allocated.skipped);
         }
         let dot = version.dot;
         self.supersede(&job.write.superseded);
+        let outcome = new_dot.map_or(WriteOutcome::Stored, |dot| {
+            let siblings_bytes = self.live.iter().map(|sibling| sibling.row.size as usize).sum();
+            WriteOutcome::DotAllocated { dot, siblings_bytes }
+        });
         if !self.superseded.covers(dot) {
             // Never go back to a lower Paxos ballot, even if the stored version is suspected to be corrupt.
             let replaces = job.write.origin == WriteOrigin::Correction && version.trail.is_none();

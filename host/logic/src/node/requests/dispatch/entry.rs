@@ -61,7 +61,7 @@ impl Node {
         if request.operation.is_long_poll() {
             return self.check_capacity(1).and_then(|()| self.start_granted(step, client, request));
         }
-        let demand = Demand::of(&request, self.operations_of(&request), &self.view.limits);
+        let demand = Demand::of(&request, self.operations_of(&request), self.puts_read(&request), &self.view.limits);
         let is_admitted = matches!(waiter, Waiter::Peer { .. }) || request.part == CallPart::Continues;
         let has_grant = if is_admitted {
             self.admission.try_continue(waiter, &demand, usage!(self))
@@ -89,6 +89,12 @@ impl Node {
     pub(super) fn operations_of(&self, request: &Request) -> usize {
         let Operation::Batch { items } = &request.operation else { return 1 };
         items.len() + items.iter().filter(|item| request.retried || self.is_crdt(&item.key)).count()
+    }
+
+    /// Whether a put or a delete works on the stored value too: it keeps the siblings, or proposes a successor.
+    fn puts_read(&self, request: &Request) -> bool {
+        let (Operation::Put { key, .. } | Operation::Delete { key }) = &request.operation else { return false };
+        self.view.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.is_causal() || keyspace.is_linearizable())
     }
 
     fn overloaded(&mut self) -> OpError {

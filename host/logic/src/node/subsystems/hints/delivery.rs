@@ -177,7 +177,7 @@ impl Hints {
             WriteOutcome::Stored
             | WriteOutcome::StoredAfter(_)
             | WriteOutcome::Overruled
-            | WriteOutcome::DotAllocated(_)
+            | WriteOutcome::DotAllocated { .. }
             | WriteOutcome::Applied { .. }
             | WriteOutcome::DedupAnswer(_)
             | WriteOutcome::DedupUnknown { .. } => {

@@ -52,12 +52,12 @@ fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
     let disk = Disk::default();
     let nothing = Context::default();
     let both = [local_write(10, "milk", &nothing), local_write(11, "eggs", &nothing)];
-    assert_eq!(commit_group(&disk, &both), [10, 11].map(allocated));
+    assert_eq!(commit_group(&disk, &both), [allocated(10, 0), allocated(11, 4)]);
     let (seen, context) = read(&disk);
     assert_eq!((seen, context.spans().len()), (vec!["milk".into(), "eggs".into()], 1));
-    assert_eq!(commit_group(&disk, &[local_write(12, "bread", &nothing)]), [allocated(12)]);
+    assert_eq!(commit_group(&disk, &[local_write(12, "bread", &nothing)]), [allocated(12, 8)]);
     // This write's causal context covers the siblings "milk" and "eggs", but not the later sibling "bread".
-    assert_eq!(commit_group(&disk, &[local_write(20, "milk, eggs", &context)]), [allocated(13)]);
+    assert_eq!(commit_group(&disk, &[local_write(20, "milk, eggs", &context)]), [allocated(13, 5)]);
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
     disk.restart();
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
@@ -69,7 +69,7 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let first = local_write(10, "milk", &Context::default());
     commit_group(&here, std::slice::from_ref(&first));
     let second = local_write(20, "eggs", &read(&here).1);
-    assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11)]);
+    assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11, 0)]);
     assert_eq!(commit_group(&there, &[replicated(&second, 11, WriteOrigin::Client)]), [WriteOutcome::Stored]);
     // "eggs" supersedes "milk", but arrived first. The late "milk" must be acknowledged, not rejected as stale, whether
     // it comes from the coordinator or from a hint.
@@ -123,8 +123,8 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     // The restore lost the last two of three writes. Their dots must not be reused, even after a repair delivers the
     // first write again.
     commit_group(&disk, &[replicated(&writes[0], 10, WriteOrigin::Repair)]);
-    assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50)]);
-    assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51)]);
+    assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50, 1)]);
+    assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51, 4)]);
 }
 
 #[test]
@@ -248,7 +248,9 @@ proptest! {
                     write.write.version.dot.node = NodeId(1 + owner as u64);
                     write.write.origin = WriteOrigin::Repair;
                     let outcomes = commit_group(&disks[owner], &[write]);
-                    let WriteOutcome::DotAllocated(Allocated { counter, .. }) = outcomes[0] else { panic!("{outcomes:?}") };
+                    let WriteOutcome::DotAllocated { dot: Allocated { counter, .. }, .. } = outcomes[0] else {
+                        panic!("{outcomes:?}")
+                    };
                     let dot = Dot { node: NodeId(1 + owner as u64), counter, ..version(1, 0, Hlc(1), None).dot };
                     writes.push((at, dot, superseded));
                 }

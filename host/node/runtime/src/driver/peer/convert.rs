@@ -218,7 +218,7 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
         WriteOutcome::Stored
         | WriteOutcome::StoredAfter(_)
         | WriteOutcome::Overruled
-        | WriteOutcome::DotAllocated(_)
+        | WriteOutcome::DotAllocated { .. }
         | WriteOutcome::Applied { .. } => written::Outcome::Stored(true),
         WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(
             wire::DedupAnswer::default,
