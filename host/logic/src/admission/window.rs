@@ -179,8 +179,12 @@ impl Window {
 
     /// Whether a request may start that is only expected to cost `expected`. A burst of such requests begins with the
     /// smallest window, and grows as their answers confirm the estimate.
+    ///
+    /// If requests hang and none is served, they may be far larger than expected. Then one more starts at a time.
     pub(super) const fn allows_estimate(&self, expected: u64) -> bool {
-        self.counted[0] + self.counted[1] < self.min * expected + SLOW_START_GROWTH * (self.served[0] + self.served[1])
+        let (counted, served) = (self.counted[0] + self.counted[1], self.served[0] + self.served[1]);
+        let is_stalled = self.running > counted && served == 0;
+        if is_stalled { counted == 0 } else { counted < self.min * expected + SLOW_START_GROWTH * served }
     }
 
     /// Notes that a request has had to wait.
@@ -483,6 +487,20 @@ mod tests {
             started.len()
         };
         assert_eq!([0, MS, 2 * MS, 1_000 * MS].map(&mut round_trip), [32, 96, 288, 32]);
+    }
+
+    #[test]
+    fn a_slow_start_whose_requests_hang_goes_on_with_single_ones_until_one_is_served() {
+        let mut window = Window::new(MIN, SLACK_US);
+        let burst = |window: &mut Window, now| {
+            window.advance(now);
+            let start = || window.allows_estimate(1).then(|| window.start(now, 1, now + 5_000 * MS));
+            Vec::from_iter(core::iter::from_fn(start))
+        };
+        let begun = [0, 100, 200, 300, 400].map(|ms| burst(&mut window, ms * MS));
+        assert_eq!(begun.each_ref().map(Vec::len), [32, 0, 1, 0, 1]);
+        window.end(401 * MS, begun[4][0], true);
+        assert_eq!(burst(&mut window, 401 * MS).len(), 34);
     }
 
     #[test]
