@@ -2,10 +2,11 @@
 
 use super::solo::{Solo, reply, sends, tag};
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{MemberState, RingDigest, State};
+use crate::cluster::{Entry, MemberState, RingDigest, State, Watermark};
 use crate::model::context::Context;
-use crate::model::id::{Key, NodeId};
+use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::limits::Limits;
+use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::Durability;
 use crate::protocol::answer::{Answer, Reply};
@@ -149,6 +150,24 @@ fn a_non_owner_coordinates_a_sloppy_write_if_no_owner_is_reachable() {
     assert!(to == y && owner != hint.id.owner, "two nodes for two owners");
     assert_eq!(reply(&solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)))), None);
     assert_eq!(acks(&solo.written(y, tag, STORED)), (0, 2));
+}
+
+#[test]
+fn a_coordinator_keeps_no_hint_below_the_timestamp_that_it_has_reported_as_drained() {
+    for (after, is_kept) in [(Hlc(5), false), (Hlc(500), true)] {
+        let (mut state, owners, [x, _]) = five();
+        let (incarnation, watermark) = (state.members[&x].incarnation, Watermark { epoch: Epoch(1), clock: Hlc(100) });
+        state.epoch = Epoch(3);
+        state.apply(&Entry::Drained { node: x, incarnation, watermark }).unwrap();
+        let mut solo = Solo::member(x.0, &state);
+        for owner in owners {
+            solo.link(owner, false);
+        }
+        let out = solo.submit(Request { backdated_after: Some(after), ..put() });
+        let keeps =
+            |effect: &Effect| matches!(effect, Effect::Disk(Job::Hint(HintJob { work: HintWork::Keep(..), .. })));
+        assert_eq!(out.iter().any(keeps), is_kept, "{out:?}");
+    }
 }
 
 /// Creates node `me`, and sends it a request to store a hint for `owner`.

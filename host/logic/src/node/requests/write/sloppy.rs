@@ -102,6 +102,10 @@ impl Node {
             self.send(step, node, Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability });
             return;
         }
+        // A retry can have an old timestamp. Its owner would refuse the hint for ever, and tombstone GC wait for it.
+        if version.written <= self.gc.promised_clock(&self.view) {
+            return self.on_written(step, tag, node, &WriteOutcome::Refused(Refused::Closed));
+        }
         let id = self.view.hint_id(owner, &key, &version);
         let hint = Hint { id, key, version, superseded, counted: true };
         if let Err(refused) = self.hints.store(&mut context!(self, step), hint, durability, HintWaiter::Own(tag)) {
