@@ -1,6 +1,8 @@
 //! The memory limit (`node.memory_bytes_max`) and the metadata cache, in real processes.
 
+use mks_client::{Client, key, put_request};
 use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_slow};
+use std::time::Duration;
 
 const LIMIT: u64 = 320 << 20;
 
@@ -62,5 +64,23 @@ mod real_time {
         let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
         assert!(report["absent"].as_u64().unwrap() * 10 < report["get"]["count"].as_u64().unwrap(), "{report}");
         assert!(peak_bytes(node) <= LIMIT, "{} MiB", peak_bytes(node) >> 20);
+    }
+
+    /// Each put rewrites all siblings of its key, so the node frees many large buffers of different sizes.
+    #[tokio::test]
+    async fn records_of_many_megabytes_keep_a_node_within_its_limit() {
+        let mut cluster = Cluster::of(1);
+        let node = cluster.node_mut(1);
+        assert!(node.terminate().success());
+        node.set_arguments(&["--set", "node.memory_bytes_max=256MiB"]);
+        node.start();
+        node.wait_ready();
+        mks_json(&cluster.addresses(), &["keyspace", "create", "large", "--resolver", "keep-siblings"]);
+        let client = Client::connect([cluster.addresses()]).await.unwrap().with_deadline(Duration::from_secs(30));
+        for number in 0..32_u8 {
+            client.put(put_request(key("large", vec![number / 4]), vec![number; 4_000_000])).await.unwrap();
+        }
+        let peak = peak_bytes(cluster.node(1));
+        assert!(peak <= 256 << 20, "{} MiB", peak >> 20);
     }
 }

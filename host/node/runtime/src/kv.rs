@@ -19,8 +19,9 @@ use crate::service::status::await_start;
 use crate::service::stream::delivery::StreamClient;
 use crate::service::stream::scan::{self, ScanChunk};
 use crate::service::stream::watch;
-use futures_util::StreamExt as _;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, StreamExt as _};
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
 use mks_logic::protocol::answer::Reply;
@@ -68,6 +69,14 @@ impl KvService {
         Ok(StreamClient { caller, unread: self.unread(request), stopping: self.stopping.clone(), timeout })
     }
 
+    /// Lets a repeated call wait while this node is starting. A retry policy has few attempts, and can't avoid a node
+    /// that accepts connections.
+    fn let_node_start<M>(&self, request: &Request<M>) -> OptionFuture<BoxFuture<'_, ()>> {
+        let left = is_repeated(request.metadata()).then(|| time_left(request).ok()).flatten();
+        let patience = left.map(|left| left.map_or(START_WAIT_MAX, |left| START_WAIT_MAX.min(left / 2)));
+        patience.map(|patience| await_start(&self.handle, patience).boxed()).into()
+    }
+
     /// Validates a client's request, sends the request to the event loop, and waits for the reply.
     async fn execute<M>(
         &self,
@@ -76,9 +85,8 @@ impl KvService {
     ) -> Result<(Reply, TokenSigner), Fault> {
         let handle = &self.handle;
         let retried = is_repeated(request.metadata());
-        // A retry policy has few attempts, and can't avoid a node that accepts connections.
-        if retried && let Ok(left) = time_left(&request) {
-            Box::pin(await_start(handle, left.map_or(START_WAIT_MAX, |left| START_WAIT_MAX.min(left / 2)))).await;
+        if retried {
+            self.let_node_start(&request).await;
         }
         let unread = self.unread(&request);
         let caller = Caller::of(&request)?;
@@ -146,6 +154,7 @@ impl Kv for KvService {
     }
 
     async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
+        self.let_node_start(&request).await;
         let caller = Caller::of(&request)?;
         let unread = self.unread(&request);
         let timeout = time_left(&request)?;
@@ -162,6 +171,7 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
+        self.let_node_start(&request).await;
         let caller = Caller::of(&request)?;
         let timeout = time_left(&request)?;
         let page = delete_page(&self.handle, &caller, request.into_inner(), timeout).await;
@@ -243,6 +253,7 @@ impl Kv for KvService {
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
+        self.let_node_start(&request).await;
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
         let partitions = plan.partitions.len() as u32;
@@ -257,6 +268,7 @@ impl Kv for KvService {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        self.let_node_start(&request).await;
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
         let notices = watch::start(&self.handle, reader, plan).await?;

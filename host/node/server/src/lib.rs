@@ -113,7 +113,7 @@ async fn run_in_runtime(config: Config, builtins: Builtins, reload: Reload) -> a
         supervisor.clone(),
     ));
     tasks.spawn(Arc::clone(&security).watch_files());
-    memory::log(&basics.budget);
+    memory::apply(&basics.budget);
     let ended = start(config.fitted_to(&basics.budget), basics, supervisor, stop, &mut tasks).await;
     tasks.shutdown().await;
     security.close().await;

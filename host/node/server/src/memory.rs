@@ -4,16 +4,24 @@ use anyhow::Context as _;
 use mks_os::memory::Budget;
 use mks_runtime::driver::disk::SharedMetaCache;
 use mks_runtime::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
+use std::ffi::c_long;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The interval between resizes of the metadata cache. Freed memory takes a second to reach the OS, so checking sooner
-/// would shrink the cache twice.
+/// The interval between resizes of the metadata cache.
 const PERIOD: Duration = Duration::from_secs(1);
+/// The allocator keeps freed blocks for seconds, and a burst on large values frees hundreds of MiB in that time. So a
+/// node with a lower limit returns large blocks at once, although its large values then cost up to a quarter more CPU.
+const SMALL_LIMIT_BYTES: u64 = 1 << 30;
+const LARGE_BLOCK_KIB: c_long = 1 << 10;
 
-pub(super) fn log(budget: &Budget) {
+/// Tunes the allocator for the memory limit, if there is one, and logs how the limit is divided.
+pub(super) fn apply(budget: &Budget) {
     if let Some(limit) = budget.limit {
+        if limit < SMALL_LIMIT_BYTES {
+            mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, LARGE_BLOCK_KIB);
+        }
         tracing::info!(
             limit_mib = limit >> 20,
             engine_mib = budget.engine >> 20,
@@ -48,7 +56,14 @@ async fn keep_within(budget: Arc<Budget>, meta_cache: Arc<SharedMetaCache>) {
         let meta_cache = Arc::clone(&meta_cache);
         let resize = move || {
             let usage = meta_cache.usage();
-            meta_cache.resize(budget.meta_cache_now(usage.bytes + usage.record_bytes, resident_bytes()));
+            let cached = usage.bytes + usage.record_bytes;
+            let mut bytes_max = budget.meta_cache_now(cached, resident_bytes());
+            // The cache must not shrink for memory that is free already.
+            if bytes_max <= cached {
+                mimalloc::collect(true);
+                bytes_max = budget.meta_cache_now(cached, resident_bytes());
+            }
+            meta_cache.resize(bytes_max);
         };
         if spawn_blocking(resize).await.is_err() {
             return;

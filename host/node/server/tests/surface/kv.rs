@@ -6,10 +6,12 @@ use bytes::Bytes;
 use mks_logic::model::id::Incarnation;
 use mks_proto::detail_of;
 use mks_proto::v1::{
-    BatchItem, BatchRequest, DeleteRequest, GetRequest, Key, PutRequest, ReadOptions, WriteOptions, batch_result,
+    BatchItem, BatchRequest, DeleteRequest, GetManyRequest, GetRequest, Key, PutRequest, ReadOptions, WriteOptions,
+    batch_result,
 };
 use mks_runtime::net::BufferBudget;
 use mks_runtime::observe::metrics::Surface;
+use std::pin::pin;
 use std::time::Duration;
 use tonic::{Code, Request, Status};
 
@@ -40,18 +42,29 @@ fn reason(status: &Status) -> (Code, String) {
 #[tokio::test]
 async fn a_call_that_a_retry_policy_has_repeated_waits_for_a_starting_node() {
     let node = FakeNode::start_loading().await;
-    let mut kv = node.kv().await;
-    let mut repeated = Request::new(put("k", "v"));
-    repeated.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
-    let mut first_attempts = kv.clone();
-    let start = async {
-        let refused = first_attempts.put(put("k", "v")).await.unwrap_err();
-        assert_eq!(reason(&refused), (Code::Unavailable, "NOT_ADMITTED".into()));
-        edit_view(&node, |view| view.incarnation = Incarnation(1));
-        node.handle.lifecycle.set_running();
-    };
-    let (written, ()) = tokio::join!(biased; kv.put(repeated), start);
-    assert_eq!(written.unwrap().into_inner().acks, 2);
+    let kv = node.kv().await;
+    let (mut writer, mut reader, mut first_attempts) = (kv.clone(), kv.clone(), kv);
+    let many = GetManyRequest { keys: key("other").into_iter().collect(), options: None };
+    let (mut written, mut found) = (pin!(writer.put(repeated(put("k", "v")))), pin!(reader.get_many(repeated(many))));
+    // The calls share a connection, so the node has seen the repeated ones when it answers a later one.
+    tokio::select! {
+        biased;
+        early = &mut written => panic!("{early:?}"),
+        early = &mut found => panic!("{early:?}"),
+        refused = first_attempts.put(put("k", "v")) => {
+            assert_eq!(reason(&refused.unwrap_err()), (Code::Unavailable, "NOT_ADMITTED".into()));
+        }
+    }
+    edit_view(&node, |view| view.incarnation = Incarnation(1));
+    node.handle.lifecycle.set_running();
+    assert_eq!(written.await.unwrap().into_inner().acks, 2);
+    assert_eq!(found.await.unwrap().into_inner().results.len(), 1);
+}
+
+fn repeated<M>(message: M) -> Request<M> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("grpc-previous-rpc-attempts", "1".parse().unwrap());
+    request
 }
 
 #[tokio::test]
