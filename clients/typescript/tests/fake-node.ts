@@ -58,6 +58,15 @@ export class FakeNode {
     return requests;
   }
 
+  /** Serves `Kv.Session`, and gives each operation this result. */
+  pipeline(result: kv.DeepPartial<kv.SessionResult>): void {
+    const answer = (request: Buffer, call: Call) => {
+      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({ id, ...result }));
+      call.write(encoded(kv.SessionResponse, { results }));
+    };
+    this.handle("Kv/Session", answer, encoded(kv.SessionResponse, { welcome: {} }));
+  }
+
   handle(method: string, handler: (request: Buffer, call: Call) => void, greeting?: Uint8Array): void {
     this.#register(`/mks.v1.${method}`, (call) => {
       if (greeting) call.write(greeting);

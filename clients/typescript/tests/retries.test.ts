@@ -32,7 +32,7 @@ test("a plain put is retried, and sent as a new write only if the caller allows 
   const sent = requests.map(optionsOf);
   assert.equal(sent.map(({ retried }) => +retried).join(), "0,0,0,1,1,0");
   assert.equal(sent.map(({ mayBeFirst }) => +mayBeFirst).join(), "0,0,0,0,1,0");
-  assert.equal(sent.map(({ requiredLevel }) => requiredLevel).join(), "0,0,0,9,0,0");
+  assert.equal(sent.map(({ requiredLevel }) => requiredLevel).join(), "9,0,0,9,0,0");
   assert.equal(sent.map(({ lastSeen }) => lastSeen).join(), "0,7,7,7,,7");
   const [first, ...later] = sent.slice(2).map(({ requestId }) => requestId);
   assert.equal(later.map((id) => id.equals(first)).join(), "true,true,false");
@@ -147,20 +147,49 @@ test("a batch keeps its successes, and sends only the last postponed item of a k
   await assert.rejects(client.deleteMany(["a", "b"]), { name: "BatchIncomplete", mayHaveHappened: true });
 });
 
-test("a plain write stays out of the stream unless it is idempotent", async () => {
+test("a plain write stays out of the stream before the upgrade, unless it is idempotent", async () => {
   using node = await FakeNode.start();
-  using client = new Client(node.address, { ...PATIENT, idempotent: true });
-  node.answer("Kv/Put", WRITTEN);
+  using client = new Client(node.address, PATIENT);
+  const requests = node.answer("Kv/Put", refusal("NOT_UPGRADED"), WRITTEN);
+  node.pipeline({ written: { acks: 3 } });
+  assert.equal((await client.put("k", "v")).acks, 2);
+  const sent = requests.map(optionsOf).map(({ retried, requiredLevel }) => `${retried} ${requiredLevel}`);
+  assert.deepEqual(sent, ["false 9", "false 0"]);
+  const idempotent = client.options({ idempotent: true });
+  await eventually("a request has used the stream", async () => (await idempotent.put("k", "v")).acks === 3);
+  assert.equal((await client.put("k", "v")).acks, 2);
+});
+
+test("plain writes use the stream, and leave it without a retry when its node announces its stop", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  const requests = node.answer("Kv/Put", WRITTEN);
+  const result = (id: bigint) => encoded(kv.SessionResponse, { results: [{ id, written: { acks: 3 } }] });
+  const held: bigint[] = [];
   node.handle(
     "Kv/Session",
     (request, call) => {
-      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({ id, written: { acks: 3 } }));
-      call.write(encoded(kv.SessionResponse, { results }));
+      for (const { id, put } of kv.SessionRequest.decode(request).operations) {
+        if (`${put?.value}` !== "held") call.write(result(id));
+        else if (held.push(id) === 1) {
+          call.write(encoded(kv.SessionResponse, { stopping: true }));
+          // This node answers only when the client has closed its side.
+          call.on("end", () => {
+            for (const id of held) call.write(result(id));
+            call.end();
+          });
+        }
+      }
     },
     encoded(kv.SessionResponse, { welcome: {} }),
   );
-  await eventually("a request has used the stream", async () => (await client.put("k", "v")).acks === 3);
-  assert.equal((await client.options({ idempotent: false }).put("k", "v")).acks, 2);
+  const putAll = async () => {
+    await client.put("k", "v");
+    return Promise.all([..."abcdefgh"].map((key) => client.put(key, "held")));
+  };
+  await eventually("writes have used the stream", async () => (await putAll()).every(({ acks }) => acks === 3));
+  await client.put("k", "v");
+  assert.ok(requests.every((request) => !optionsOf(request).retried));
 });
 
 test("a signal ends running and queued calls, and closing leaves a sent write unknown", async () => {
@@ -195,14 +224,7 @@ test("reads leave the stream after a large answer", async () => {
   using client = new Client(node.address, PATIENT);
   const found = { version: { value: Buffer.alloc(100_000) } };
   node.answer("Kv/Get", refusal("NOT_FOUND"));
-  node.handle(
-    "Kv/Session",
-    (request, call) => {
-      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({ id, found }));
-      call.write(encoded(kv.SessionResponse, { results }));
-    },
-    encoded(kv.SessionResponse, { welcome: {} }),
-  );
+  node.pipeline({ found });
   const usesStream = async () => (await client.get("k")).exists;
   await eventually("a call follows a read on the stream", async () => (await usesStream()) && !(await usesStream()));
 });

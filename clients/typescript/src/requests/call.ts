@@ -1,7 +1,7 @@
 // Sends a request, and sends it again for as long as that is safe.
 //
-// After an attempt whose outcome is unknown, a write keeps its request id, by which any node recognizes the retry. So it
-// does not wait for a frozen node. Only with `idempotent` may a write then be sent again as a new one.
+// After an attempt whose outcome is unknown, a write keeps its request id, by which any node recognizes the retry. So
+// it does not wait for a frozen node. Only with `idempotent` may a write then be sent again as a new one.
 
 import * as errors from "../errors.js";
 import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
@@ -12,6 +12,7 @@ import { watchedWrite } from "../transport/hedge.js";
 import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
+import { now } from "../waiting.js";
 import { inTurn, inWindow, newRequestId, ownError, regionOf, renewRequestId, type Scope, uuidText } from "./scope.js";
 
 /** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
@@ -23,6 +24,7 @@ const LOOKUP_TIMEOUT = 3_000;
 const ID_AGE_MAX = 1_000;
 /** Below this level, a node would take the retry of a plain write for a new write. */
 const PLAIN_RETRY_LEVEL = 9;
+const LEVEL_CHECK_PERIOD = 60_000;
 
 /**
  * When a request may be sent again after an attempt with an unknown outcome.
@@ -86,6 +88,10 @@ export class Call<Request, Response> {
     this.#plan = plan;
     this.#write = plan.options && "requestId" in plan.options ? plan.options : undefined;
     const timeout = plan.repeat === "read" ? timeoutMs : Math.min(timeoutMs, WRITE_TIMEOUT_MAX);
+    // The node's answer tells whether later writes may use `Kv.Session`.
+    if (this.#write && !this.#write.mayBeFirst && !this.#mayPipeline() && now() >= nodes.notUpgradedUntil) {
+      this.#write.requiredLevel = PLAIN_RETRY_LEVEL;
+    }
     const id = this.#idToRemember();
     this.#search = new Search(nodes, {
       timeout,
@@ -150,9 +156,11 @@ export class Call<Request, Response> {
       if (write.retried || this.#hasCorrectedClock) return false;
       this.#hasCorrectedClock = true;
     } else if (error instanceof errors.NotUpgraded && write.requiredLevel > 0) {
+      nodes.notUpgradedUntil = now() + LEVEL_CHECK_PERIOD;
+      write.requiredLevel = 0;
+      if (!write.retried) return true;
       const keyspace = await this.#lookUpKeyspace();
       this.#hasReceipts = Boolean(keyspace?.linearizable || keyspace?.causal || keyspace?.dataType);
-      write.requiredLevel = 0;
       if (this.#hasReceipts || !idempotent) return this.#hasReceipts;
     } else if (error instanceof errors.OutcomeUnknown && idempotent) {
       this.#unknown = error;
@@ -169,13 +177,11 @@ export class Call<Request, Response> {
   }
 
   /**
-   * A plain write stays out of `Kv.Session`. A node that stops ends that stream with an error, and grpc-js then drops the
-   * last results. So every rolling restart would cause retries, which fail on a key that others write too.
+   * A node of 0.4.0 that stops ends `Kv.Session` with an error, and grpc-js then drops the last results. A plain write
+   * can't be retried there, so every rolling restart would leave writes with unknown outcomes.
    */
-  #method(): Method<Request, Response> {
-    const { method, repeat } = this.#plan;
-    const isRepeatable = repeat === "read" || repeat === "deduplicated" || this.#scope.idempotent;
-    return isRepeatable ? method : { ...method, session: undefined };
+  #mayPipeline(): boolean {
+    return this.#plan.repeat !== "plain write" || this.#scope.nodes.isUpgraded || Boolean(this.#scope.idempotent);
   }
 
   /** Whether a node has learned before the client that its region was removed. */
@@ -196,7 +202,7 @@ export class Call<Request, Response> {
   async #attempt(link: Link): Promise<Response | errors.MksError> {
     const { nodes, attemptTimeoutMs, session, signal } = this.#scope;
     const { request, options, key, repeat, stages = 1, absent } = this.#plan;
-    const method = this.#method();
+    const method = this.#mayPipeline() ? this.#plan.method : { ...this.#plan.method, session: undefined };
     const { second, remaining } = this.#search;
     const wait = Math.min(attemptTimeoutMs, remaining);
     if (options) {
@@ -227,6 +233,7 @@ export class Call<Request, Response> {
     }
     this.effectiveAttempts++;
     if (this.#write) nodes.clock.noteWritten((answer as { written?: bigint } | undefined)?.written);
+    if (this.#write?.requiredLevel) nodes.isUpgraded = true;
     const token = (absence ?? (answer as { session?: Buffer } | undefined))?.session;
     if (session && token?.length) session.token = token;
     return answer;

@@ -129,7 +129,7 @@ export class Link {
     this.#pipelineWanted = time;
     if (isOpen || (isBusy && this.#pipeline?.state !== "connecting" && time - this.#pipelineOpened > IDLE_AFTER)) {
       const stream = this.connection.duplex(Kv.session);
-      this.#pipeline = stream && new Pipeline(stream);
+      this.#pipeline = stream && new Pipeline(stream, () => this.avoid());
       this.#pipelineOpened = time;
     }
     return undefined;

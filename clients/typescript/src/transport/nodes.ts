@@ -41,6 +41,10 @@ export class Nodes {
   readonly namedRegions = new Recent<string, string>(RECEIVERS_MAX);
   /** When this client has created each keyspace. */
   readonly created = new Recent<string, number>(KEYSPACES_MAX);
+  /** Whether a write has shown that all nodes recognize the retry of a plain write, and announce their stop. */
+  isUpgraded = false;
+  /** Until this time, no write asks again whether the cluster is upgraded. */
+  notUpgradedUntil = -Infinity;
   readonly #seeds: Link[];
   /** The index of the node that gets requests without known owners. It begins at random, to spread the load. */
   #home: number;

@@ -12,16 +12,21 @@ import type { Slot } from "./methods.js";
 export const OPERATION_BYTES_MAX = 16 << 10;
 /** An open stream keeps the process alive, so it ends after this time without a request. */
 export const IDLE_AFTER = 1_000;
-/** Proxies limit the duration and the size of a call. So a stream takes requests only for this time, and these bytes. */
+/** Proxies limit the duration and the size of a call. So a stream takes requests only for this time and these bytes. */
 const STREAM_AGE_MAX = 10_000;
 const STREAM_BYTES_MAX = 768 << 10;
 const OPERATIONS_PER_MESSAGE = 64;
 const OPERATIONS_FIELD = 1;
 const ID_FIELD = 1;
+const STOPPING = new Failure("unsent", "the node is stopping");
+
+/** An ended stream takes no requests, but may still answer some. */
+type State = "connecting" | "open" | "ended";
 
 export class Pipeline {
-  #state: "connecting" | "open" | "ended" = "connecting";
+  #state: State = "connecting";
   readonly #stream: ClientDuplexStream<Uint8Array, kv.SessionResponse>;
+  readonly #onStop: () => void;
   readonly #callers = new Map<number, (result: kv.SessionResult | Failure) => void>();
   readonly #idleTimer = setInterval(() => this.#endIfIdle(), IDLE_AFTER).unref();
   readonly #message = new BinaryWriter();
@@ -30,15 +35,17 @@ export class Pipeline {
   #lastId = 0;
   #lastSentId = 0;
 
-  constructor(stream: ClientDuplexStream<Uint8Array, kv.SessionResponse>) {
+  /** Calls `onStop` when the node announces that it stops. */
+  constructor(stream: ClientDuplexStream<Uint8Array, kv.SessionResponse>, onStop: () => void) {
     this.#stream = stream;
+    this.#onStop = onStop;
     stream.on("data", (response: kv.SessionResponse) => this.#receive(response));
     stream.on("error", nothing);
     stream.on("status", (ended: StatusObject) => this.#end(ended));
   }
 
   /** A stream is open when the node has accepted it. So its refusal leaves no write with an unknown outcome. */
-  get state(): "connecting" | "open" | "ended" {
+  get state(): State {
     return this.#state;
   }
 
@@ -70,13 +77,23 @@ export class Pipeline {
     this.#idleTimer.refresh();
   }
 
-  #receive({ welcome, results }: kv.SessionResponse): void {
+  #receive({ welcome, results, stopping }: kv.SessionResponse): void {
     if (welcome && this.#state === "connecting") this.#state = "open";
-    for (const result of results) {
-      const id = Number(result.id);
-      this.#callers.get(id)?.(result);
-      this.#callers.delete(id);
-    }
+    if (stopping) this.#drain();
+    for (const result of results) this.#answer(Number(result.id), result);
+  }
+
+  #answer(id: number, result: kv.SessionResult | Failure): void {
+    this.#callers.get(id)?.(result);
+    this.#callers.delete(id);
+  }
+
+  /** Otherwise the node would end the stream with an error, and grpc-js drops the results just before an error. */
+  #drain(): void {
+    this.#state = "ended";
+    this.#stream.end();
+    this.#onStop();
+    for (let id = this.#lastSentId + 1; id <= this.#lastId; id++) this.#answer(id, STOPPING);
   }
 
   #endIfIdle(): void {
