@@ -166,6 +166,10 @@ export function entryOf(key: kv.Key | kv.Item, found: Partial<kv.GetResponse> = 
   return new AnyEntry(key.partitionKey, key.sortKey, versions.map(versionOf), found.context ?? EMPTY) as Entry;
 }
 
+export function newEntry(key: Buffer, sortKey: Buffer, found: Pick<Entry, "versions" | "context">): Entry {
+  return new AnyEntry(key, sortKey, found.versions, found.context) as Entry;
+}
+
 export function writtenOf({ written, acks, hints, revision, context }: kv.WriteResponse): Written {
   return withJson({ written, acks, hints, revision, context });
 }

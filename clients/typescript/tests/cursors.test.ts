@@ -88,3 +88,26 @@ test("each way to leave a watch ends its stream", async () => {
   }, errors.Closed);
   await ended();
 });
+
+test("rows of ranges, scans and getMany equal the entry of a get, also with fields of a later release", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  const version = { value: Buffer.alloc(300, 1), written: 2n ** 63n + 1n, expiresMs: 2n ** 41n, revision: 7n };
+  const record = { version, siblings: [{ written: 1n }], context: Buffer.of(9), session: Buffer.of(8) };
+  const item = { partitionKey: Buffer.from("p"), sortKey: Buffer.from("s"), record, valueBytes: 2n ** 40n };
+  // Field 15 as a varint, with 8 bytes, with a length, and with 4 bytes.
+  const later = Buffer.from("788001" + "790102030405060708" + "7a020a00" + "7d01020304", "hex");
+  const extended = (message: Uint8Array) => Buffer.concat([later, message]);
+  node.answer("Kv/Get", encoded(kv.GetResponse, record));
+  node.answer("Kv/Range", extended(encoded(kv.RangeResponse, { items: [item, item], count: 2n })));
+  node.answer("Kv/Scan", extended(encoded(kv.ScanResponse, { items: [item, item], partitions: 8 })));
+  const results = [{ found: record }, { found: record }];
+  node.answer("Kv/GetMany", extended(encoded(kv.GetManyResponse, { results, session: Buffer.of(5) })));
+  const key = ["p", "s"] as const;
+  const entry = await client.get(key);
+  const session = client.session();
+  for (const rows of [client.range("p").toArray(), client.scan().toArray(), session.getMany([key, key])]) {
+    assert.deepEqual(await rows, [entry, entry]);
+  }
+  assert.deepEqual(session.sessionToken, Buffer.of(5));
+});

@@ -14,7 +14,7 @@ const RESUME_TIMEOUT_MIN = 60_000;
 const REOPEN_PAUSE = 50;
 
 export interface Page<T> {
-  items: T[];
+  items: Iterable<T>;
   /** Continues behind these items. */
   token: Buffer;
 }

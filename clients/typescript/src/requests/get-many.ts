@@ -1,6 +1,6 @@
 // Reads of many keys.
 
-import { type Entry, entryOf } from "../entries.js";
+import { type Entry, newEntry } from "../entries.js";
 import type { MksError } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { errorOf } from "../transport/failures.js";
@@ -34,7 +34,7 @@ async function getSome(scope: Scope, keys: kv.Key[], found: Map<kv.Key, Entry>):
     const failed = new Map<kv.Key, MksError>();
     for (const [at, key] of request.keys.entries()) {
       const result = results[at];
-      if (result?.found) found.set(key, entryOf(key, result.found));
+      if (result?.found) found.set(key, newEntry(key.partitionKey, key.sortKey, result.found));
       else if (result) failed.set(key, errorOf(result.error, { key }));
     }
     const errors = [...failed.values()];

@@ -93,7 +93,6 @@ export interface Live {
 export type WatchEvent = Change | Reset | Live;
 
 const toShow = ({ values = true }: CursorOptions) => (values ? kv.Show.SHOW_VALUES : kv.Show.SHOW_KEYS);
-const listed = (item: kv.Item) => entryOf(item, item.record) as PresentEntry;
 
 export function range(scope: Scope, key: kv.Key, given: RangeOptions): Cursor<PresentEntry> {
   const request = kv.RangeRequest.create({
@@ -113,8 +112,8 @@ export function range(scope: Scope, key: kv.Key, given: RangeOptions): Cursor<Pr
       if (left < Infinity) request.limit = Math.min(left, PAGE_ITEMS_MAX);
       const page = await send(scope, { method: Kv.range, request, repeat: "read", key, options: request.options });
       request.next = page.next;
-      left = page.next.length > 0 ? left - page.items.length : 0;
-      yield { items: page.items.map(listed), token: page.next };
+      left = page.next.length > 0 ? left - page.count : 0;
+      yield { items: page.entries, token: page.next };
     }
   });
 }
@@ -138,10 +137,10 @@ export function scan(scope: Scope, given: ScanOptions): Cursor<PresentEntry> {
       if (options) options.region = regionOf(scope);
     };
     if (request.limit === 0n) return;
-    for await (const { items, next } of resuming(scope, Kv.scan, request, nameRegion)) {
+    for await (const { entries, count, next } of resuming(scope, Kv.scan, request, nameRegion)) {
       request.next = next;
-      if (request.limit !== undefined) request.limit -= BigInt(items.length);
-      yield { items: items.map(listed), token: next };
+      if (request.limit !== undefined) request.limit -= BigInt(count);
+      yield { items: entries, token: next };
       if (next.length === 0 || request.limit === 0n) return;
     }
   });

@@ -2,6 +2,7 @@
 
 import * as admin from "../generated/mks/v1/admin.js";
 import * as kv from "../generated/mks/v1/kv.js";
+import { decodeResults, decodeRows } from "./rows.js";
 
 interface Traits<Response> {
   /** In `Kv.Session`: the number of the request's field in an operation, and the response's field in a result. */
@@ -24,7 +25,7 @@ function service(name: string) {
   return <Request, Response>(
     method: string,
     request: kv.MessageFns<Request>,
-    response: kv.MessageFns<Response>,
+    response: { decode(message: Buffer): Response },
     traits?: Traits<Response>,
   ): Method<Request, Response> => ({
     path: `/mks.v1.${name}/${method}`,
@@ -62,10 +63,10 @@ export const Kv = {
   touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"] }),
   putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, { session: [14, "written"] }),
   // A page can have megabytes, which would delay the other results of a `Kv.Session`.
-  range: ofKv("Range", kv.RangeRequest, kv.RangeResponse, { isHedged: true }),
-  getMany: ofKv("GetMany", kv.GetManyRequest, kv.GetManyResponse),
+  range: ofKv("Range", kv.RangeRequest, { decode: decodeRows }, { isHedged: true }),
+  getMany: ofKv("GetMany", kv.GetManyRequest, { decode: decodeResults }),
   deleteRange: ofKv("DeleteRange", kv.DeleteRangeRequest, kv.DeleteRangeResponse),
-  scan: ofKv("Scan", kv.ScanRequest, kv.ScanResponse),
+  scan: ofKv("Scan", kv.ScanRequest, { decode: decodeRows }),
   watch: ofKv("Watch", kv.WatchRequest, kv.WatchResponse),
   session: ofKv("Session", kv.SessionRequest, kv.SessionResponse),
 };
