@@ -1,4 +1,4 @@
-// Writes that are in flight when their node freezes. No attempt reaches its timeout, so speed decides no test.
+// Requests that are in flight when their node freezes. No attempt reaches its timeout, so speed decides no test.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -100,6 +100,26 @@ test("a write leaves a frozen node", async () => {
     assert.deepEqual(retry.options?.requestId, attempt.options?.requestId);
     assert.equal(scene.writes.map(({ options }) => options?.retried).join(), "false,true");
     assert.equal(scene.lookups.length, 0);
+    await eventually("the first call is cancelled", () => scene.held?.cancelled === true);
+  }
+});
+
+test("a getMany and the lookup of a data type leave a frozen node", async () => {
+  const reads: [string, Uint8Array, (client: Client) => Promise<unknown>][] = [
+    ["Kv/GetMany", encoded(kv.GetManyResponse, { results: [{ found: {} }] }), (client) => client.getMany(["k"])],
+    ["Admin/ListKeyspaces", Buffer.of(), (client) => client.counter("k").value()],
+  ];
+  for (const [method, answer, read] of reads) {
+    using scene = await Scene.start("counters");
+    for (const node of scene.nodes) {
+      node.answer("Kv/View", refusal("NOT_FOUND"));
+      node.handle(method, (_, call) => {
+        if (scene.held) return call.write(answer, () => call.end());
+        scene.held = call;
+        node.answersProbes = false;
+      });
+    }
+    await read(scene.client);
     await eventually("the first call is cancelled", () => scene.held?.cancelled === true);
   }
 });

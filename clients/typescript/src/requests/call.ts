@@ -8,7 +8,7 @@ import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { ErrorCause } from "../generated/mks/v1/kv.js";
 import { Failure } from "../transport/failures.js";
-import { watchedWrite } from "../transport/hedge.js";
+import { watchedCall } from "../transport/hedge.js";
 import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
@@ -220,8 +220,8 @@ export class Call<Request, Response> {
     this.#link = link;
     let answer: Response | Failure = await (second && method.isHedged
       ? nodes.hedges.read([link, second], method, request, wait, signal)
-      : this.#write && repeat !== "never"
-        ? watchedWrite(link, method, request, wait, signal, (current) => this.#search.standIn(current))
+      : repeat !== "never"
+        ? watchedCall(link, method, request, wait, signal, (current) => this.#search.standIn(current))
         : link.call(method, request, wait, signal));
     const absence = answer instanceof Failure && answer.detail?.reason === "NOT_FOUND" ? answer.detail : undefined;
     if (absent && absence) answer = absent(absence);

@@ -1,4 +1,5 @@
-// Attempts that don't wait for a slow node. A late read also goes to a second node, and a write leaves a frozen one.
+// Attempts that don't wait for a slow node. A late read also goes to a second node, and any call that may be
+// repeated leaves a frozen one.
 
 import { type Cancel, Flag, now } from "../waiting.js";
 import type { RetryBudget } from "./budget.js";
@@ -12,7 +13,7 @@ const LATE_MARGIN = 10;
 const READS_PER_HEDGE = 20;
 /** The number of hedges that a client may send before reads have paid for them. */
 const HEDGE_BURST = 10;
-/** The time between two looks of a waiting write at its node. */
+/** The time between two looks of a waiting call at its node. */
 const WATCH_PERIOD = 100;
 const FROZEN = new Failure("silent", "the node answers no health check");
 
@@ -24,10 +25,10 @@ function isFrozen(link: Link, time: number): boolean {
 }
 
 /**
- * One attempt of a write. It ends early with an unknown outcome if its node freezes, and `standIn` names another node
- * that answers.
+ * One attempt of a call that may be repeated. It ends early with an unknown outcome if its node freezes, and `standIn`
+ * names another node that answers.
  */
-export async function watchedWrite<Request, Response>(
+export async function watchedCall<Request, Response>(
   link: Link,
   method: Method<Request, Response>,
   request: Request,
