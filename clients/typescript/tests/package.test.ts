@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { cpSync, readFileSync, writeFileSync } from "node:fs";
-import { type AddressInfo, createServer } from "node:net";
+import { type AddressInfo, connect, createServer } from "node:net";
 import { join } from "node:path";
+import { Worker } from "node:worker_threads";
 import { newKeyspace, PATIENT, PROJECT, run, runScript, SCRATCH, sharedCluster, test } from "./cluster.js";
 
 const COMMON_JS = `import { Client, errors } from "mks-client";
@@ -55,4 +56,32 @@ test("neither an idle client nor a closed one keeps its process alive", async ()
     console.log(lock.held, await stuck.get("k").catch((error) => error.name));
     stuck.close();`;
   assert.equal(await runScript(script, { MKS_ADDR: (await sharedCluster()).addresses.join() }), "false Unreachable");
+});
+
+test("a program exits after closing its client, although one address of the name never answers", async () => {
+  const [host] = (await sharedCluster()).hosts;
+  const silent = host.replace(/\d+$/, "98");
+  // This server accepts nothing. When its queue is full, the kernel ignores further connections.
+  await using server = new Worker(
+    `require("node:net").createServer().listen({ host: "${silent}", port: 7400, backlog: 1 }, () => {
+      require("node:worker_threads").parentPort.postMessage("listening");
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
+    })`,
+    { eval: true },
+  );
+  await once(server, "message");
+  const queued = [1, 2].map(() => connect(7400, silent).on("error", () => {}));
+  await Promise.all(queued.map((socket) => once(socket.unref(), "connect")));
+  const script = `
+    import dns from "node:dns";
+    const addresses = ["${silent}", "${host}"].map((address) => ({ address, family: 4 }));
+    dns.promises.lookup = async () => addresses;
+    dns.lookup = (name, options, done) => done(null, addresses);
+    const client = new Client("nodes.invalid", ${JSON.stringify({ ...PATIENT, route: false })});
+    await client.get("k");
+    client.close();
+    for (let turn = 0; turn < 10; turn++) await new Promise(setImmediate);
+    console.log(process.getActiveResourcesInfo().includes("ConnectWrap"));
+    process.exit();`;
+  assert.equal(await runScript(script, {}), "false");
 });

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
-import { connect, createServer } from "node:net";
+import { cpSync, readFileSync, truncateSync } from "node:fs";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { join } from "node:path";
 import { pipeline } from "node:stream";
 import { Client, type ClientOptions, errors } from "mks-client";
-import { Cluster, PATIENT, runScript, test } from "./cluster.js";
+import { Cluster, eventually, PATIENT, runScript, SCRATCH, test } from "./cluster.js";
 
 let started: Promise<Cluster> | undefined;
 
@@ -56,5 +56,30 @@ test("missing and wrong credentials are told apart", async () => {
     const error = await client.put("k", "v").catch((error) => error);
     assert.match(String(error), expected);
     assert.equal(error.mayHaveHappened, false);
+  }
+});
+
+test("a new connection uses the present files, or the last ones that were whole", async () => {
+  const cluster = await secureCluster();
+  const [host] = cluster.hosts;
+  const [foreign, directory] = ["foreign", "renewed"].map((name) => join(SCRATCH, name));
+  await cluster.mks("cert", "init", foreign, "--in-place", `--node=1=${host}`);
+  cpSync(join(foreign, "admin"), directory, { recursive: true });
+  const sockets: Socket[] = [];
+  const relay = createServer((socket) => {
+    sockets.push(socket);
+    pipeline(socket, connect(7400, host), socket, () => {});
+  });
+  await once(relay.listen(0, host).unref(), "listening");
+  const address = `${host}:${(relay.address() as AddressInfo).port}`;
+  using client = new Client(address, { tls: { directory }, route: false, ...PATIENT });
+  await assert.rejects(client.get("k"), /Unreachable.*certificate/);
+  const connects = () => eventually("the client connects", () => client.get("k").then(Boolean, () => false));
+  for (const file of ["ca.crt", "tls.crt", "tls.key"]) {
+    cpSync(join(cluster.directory, "admin"), directory, { recursive: true });
+    await connects();
+    truncateSync(join(directory, file), 100);
+    for (const socket of sockets.splice(0)) socket.destroy();
+    await connects();
   }
 });

@@ -22,7 +22,7 @@ export interface Stream<Response> {
 const asBuffer = (bytes: Uint8Array) => Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 
 export class Connection {
-  readonly sockets: Sockets;
+  readonly sockets = new Sockets();
   readonly #client: grpc.Client;
   readonly #metadata: grpc.Metadata;
   readonly #received: (bytes: number) => void;
@@ -30,7 +30,6 @@ export class Connection {
   #isClosed = false;
 
   constructor(address: Address, settings: Settings, received: (bytes: number) => void) {
-    this.sockets = new Sockets(address);
     const [credentials, options] = settings.channelTo(address);
     this.#client = new grpc.Client(`dns:${address.text}`, this.sockets.track(credentials), options);
     this.#metadata = settings.metadata;

@@ -3,9 +3,10 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { isIP, isIPv4, isIPv6 } from "node:net";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { checkServerIdentity, createSecureContext, type SecureContext } from "node:tls";
-import { type ChannelCredentials, type ChannelOptions, credentials, Metadata } from "@grpc/grpc-js";
+import { debuglog } from "node:util";
+import { type ChannelCredentials, type ChannelOptions, credentials, Metadata, type VerifyOptions } from "@grpc/grpc-js";
 import { type Checks, check, checkOptions, toList } from "../arguments.js";
 import { quoted } from "../entries.js";
 
@@ -16,8 +17,11 @@ const ATTEMPT_TIMEOUT = 5_000;
 const ATTEMPT_TIMEOUT_MAX = 60_000;
 const SERVER_NAME = "grpc.ssl_target_name_override";
 const PEM_BEGIN = "-----BEGIN ";
+const PEM_END = /-----END [^-]+-----/;
 
-/** Each file is given by its path, or by its content in PEM format. Files are read when the client is created. */
+const debug = debuglog("mks-client");
+
+/** Each file is given by its path, or by its content in PEM format. Files are read again for each connection. */
 export interface Tls {
   /** A directory from `mks cert user`. Its `ca.crt`, `tls.crt` and `tls.key` are the defaults of the other options. */
   directory?: string | undefined;
@@ -73,7 +77,7 @@ export class Settings {
   readonly region: string;
   readonly fallbackRegion: string;
   readonly metadata = new Metadata();
-  readonly #tls: SecureContext | undefined;
+  readonly #tls: (() => SecureContext) | undefined;
   readonly #channelOptions: ChannelOptions;
   readonly #hasPlainToken: boolean;
 
@@ -89,7 +93,7 @@ export class Settings {
     if (this.region === "all") {
       throw new TypeError('a client stays in one region; for requests to all, use client.options({ region: "all" })');
     }
-    this.#tls = tls && contextOf(tls);
+    this.#tls = tls && contextsOf(tls);
     this.#channelOptions = { ...channelOptions(this.attemptTimeout), ...options.grpcOptions };
     this.#hasPlainToken = Boolean(token) && !tls;
     if (token) this.metadata.set("authorization", bearer(token));
@@ -98,18 +102,21 @@ export class Settings {
     }
   }
 
-  channelTo({ host, text }: Address): [ChannelCredentials, ChannelOptions] {
+  /** The function returns the credentials for a new connection. */
+  channelTo({ host, text }: Address): [() => ChannelCredentials, ChannelOptions] {
     const options = this.#channelOptions;
-    if (!this.#tls) return [credentials.createInsecure(), options];
-    if (!isIP(host) || options[SERVER_NAME]) return [credentials.createFromSecureContext(this.#tls), options];
+    const tls = this.#tls;
+    if (!tls) return [credentials.createInsecure, options];
+    if (!isIP(host) || options[SERVER_NAME]) return [() => credentials.createFromSecureContext(tls()), options];
     // grpc-js would send an IP address as the server's name, which TLS forbids and Node.js warns about. So the
     // handshake gets a reserved name, and the certificate is checked against the address.
+    const verify: VerifyOptions = {
+      // In some releases of Node.js, `checkServerIdentity` rejects every IPv6 address.
+      checkServerIdentity: (_, cert) =>
+        new X509Certificate(cert.raw).checkIP(host) ? undefined : checkServerIdentity(host, cert),
+    };
     return [
-      credentials.createFromSecureContext(this.#tls, {
-        // In some releases of Node.js, `checkServerIdentity` rejects every IPv6 address.
-        checkServerIdentity: (_, cert) =>
-          new X509Certificate(cert.raw).checkIP(host) ? undefined : checkServerIdentity(host, cert),
-      }),
+      () => credentials.createFromSecureContext(tls(), verify),
       { "grpc.default_authority": text, ...options, [SERVER_NAME]: "mks.invalid" },
     ];
   }
@@ -154,21 +161,36 @@ function bearer(typed: string): string {
   return `Bearer ${token}`;
 }
 
-function contextOf(tls: Tls): SecureContext {
+/** Returns a function that reads the files again. While they are missing or half written, it keeps the last ones. */
+function contextsOf(tls: Tls): () => SecureContext {
   checkOptions(tls, TLS);
-  const read = (option: "ca" | "cert" | "key", file: string) => {
-    const source = tls[option] ?? (tls.directory && join(tls.directory, file));
-    if (source === undefined) return undefined;
-    const isPath = typeof source === "string" && !source.includes(PEM_BEGIN);
-    const content = isPath ? readFileSync(source) : Buffer.from(source);
-    // grpc-js would only say that it can't connect.
-    if (!content.includes(PEM_BEGIN)) throw new TypeError(`tls.${option} is not PEM; pass a file such as ${file}`);
-    return content;
-  };
-  const cert = read("cert", "tls.crt");
-  const key = read("key", "tls.key");
+  const [ca, cert, key] = [pemOf(tls, "ca", "ca.crt"), pemOf(tls, "cert", "tls.crt"), pemOf(tls, "key", "tls.key")];
   if (!cert !== !key) throw new TypeError("a client certificate needs both tls.cert and tls.key");
-  return createSecureContext({ ca: read("ca", "ca.crt"), cert, key });
+  const load = () => createSecureContext({ cert: cert?.(), key: key?.(), ca: ca?.() });
+  let context = load();
+  return () => {
+    try {
+      context = load();
+    } catch (error) {
+      debug("the TLS files can't be used, so the earlier ones stay: %s", error);
+    }
+    return context;
+  };
+}
+
+/** Returns a function that reads the content of an option. */
+function pemOf(tls: Tls, option: "ca" | "cert" | "key", file: string): (() => Buffer) | undefined {
+  const given = tls[option] ?? (tls.directory && join(tls.directory, file));
+  if (given === undefined) return undefined;
+  // The program may change its working directory later.
+  const source = typeof given === "string" && !given.includes(PEM_BEGIN) ? resolve(given) : Buffer.from(given);
+  return () => {
+    const content = typeof source === "string" ? readFileSync(source) : source;
+    // Node.js would ignore a damaged authority, and grpc-js would only say that it can't connect.
+    const last = content.lastIndexOf(PEM_BEGIN);
+    if (last >= 0 && PEM_END.test(content.toString("latin1", last))) return content;
+    throw new TypeError(`tls.${option} is not PEM; pass a file such as ${file}`);
+  };
 }
 
 function channelOptions(attemptTimeout: number): ChannelOptions {

@@ -1,38 +1,38 @@
 // grpc-js can't end a handshake. One with a frozen or unreachable node would keep the process alive after `close`, for
-// minutes or permanently. Credentials are the only part of grpc-js that sees sockets, so this module hooks into them.
+// minutes or permanently. Credentials are the only part of grpc-js that runs for each connection, so this module hooks
+// into them.
 
-import { connect, type Socket } from "node:net";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
+import type { Socket } from "node:net";
 import type { ChannelCredentials } from "@grpc/grpc-js";
-import type { Address } from "./settings.js";
 
 const CONNECT_TIMEOUT = 10_000;
+const NEW_SOCKETS = "net.client.socket";
 
 /** The sockets to one node. */
 export class Sockets {
   /** The number of connections that have ended. After each, the address may lead to another process. */
   losses = 0;
-  readonly #address: Address;
   readonly #open = new Set<Socket>();
   #isClosed = false;
 
-  constructor(address: Address) {
-    this.#address = address;
-  }
-
-  /** Returns credentials whose handshakes have a time limit, and whose sockets `close` destroys. */
-  track(credentials: ChannelCredentials): ChannelCredentials {
-    const tracking: ChannelCredentials = Object.create(credentials);
-    tracking._createSecureConnector = (target, options, callCredentials) => {
-      const connector = credentials._createSecureConnector(target, options, callCredentials);
+  /**
+   * Returns credentials whose handshakes have a time limit, and whose sockets `close` destroys. Each connection gets
+   * its credentials from `current`.
+   */
+  track(current: () => ChannelCredentials): ChannelCredentials {
+    const first = current();
+    const tracking: ChannelCredentials = Object.create(first);
+    tracking._createSecureConnector = (...target) => {
+      const connector = first._createSecureConnector(...target);
       return {
-        waitForReady: () => (options["grpc.enable_http_proxy"] ? connector.waitForReady() : this.#checkReachable()),
+        waitForReady: () => withNextSocket((socket) => this.#dials(socket)),
         connect: async (socket) => {
           this.#add(socket).once("close", () => this.losses++);
           // The kernel of a frozen machine accepts connections. grpc-js would wait for its first frame without end.
           let secured: Socket | undefined;
-          const timer = setTimeout(() => secured?.bytesRead || socket.destroy(), CONNECT_TIMEOUT).unref();
-          socket.once("close", () => clearTimeout(timer));
-          const connected = await connector.connect(socket);
+          limit(socket, () => Boolean(secured?.bytesRead));
+          const connected = await current()._createSecureConnector(...target).connect(socket);
           secured = connected.socket;
           return connected;
         },
@@ -48,19 +48,8 @@ export class Sockets {
     for (const socket of this.#open) socket.destroy();
   }
 
-  /** grpc-js shows its socket only when that has connected. So it may dial only an address that has just answered. */
-  #checkReachable(): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const { host, port } = this.#address;
-      const socket = this.#add(connect({ host, port, timeout: CONNECT_TIMEOUT }));
-      socket.on("error", (error) => reject(error instanceof AggregateError ? error.errors[0] : error));
-      socket.once("timeout", () => socket.destroy());
-      socket.once("close", () => reject(new Error("the address does not answer")));
-      socket.once("connect", () => {
-        resolve();
-        socket.destroy();
-      });
-    });
+  #dials(socket: Socket): void {
+    limit(this.#add(socket), () => !socket.connecting, new Error("the address does not answer"));
   }
 
   #add(socket: Socket): Socket {
@@ -68,4 +57,25 @@ export class Sockets {
     this.#open.add(socket);
     return socket.unref().once("close", () => this.#open.delete(socket));
   }
+}
+
+function limit(socket: Socket, hasAnswered: () => boolean, error?: Error): void {
+  const timer = setTimeout(() => hasAnswered() || socket.destroy(error), CONNECT_TIMEOUT).unref();
+  socket.once("close", () => clearTimeout(timer));
+}
+
+/**
+ * grpc-js shows its socket only when that has connected, but dials in the microtasks that follow this promise. These
+ * get a turn of the event loop of their own, so any socket that Node.js reports meanwhile is that of grpc-js.
+ */
+function withNextSocket(take: (socket: Socket) => void): Promise<void> {
+  // Node.js reports a socket before it dials, and would then undo a `destroy`.
+  const report = (message: unknown) => queueMicrotask(() => take((message as { socket: Socket }).socket));
+  return new Promise((resolve) => {
+    setImmediate(() => {
+      subscribe(NEW_SOCKETS, report);
+      resolve();
+      queueMicrotask(() => process.nextTick(unsubscribe, NEW_SOCKETS, report));
+    });
+  });
 }
