@@ -11,11 +11,11 @@ import { Counter, HyperLogLog, JsonDocument, LwwMap, Maximum, OrSet, Stock } fro
 import { getMany } from "./requests/get-many.js";
 import * as keys from "./requests/keys.js";
 import * as keyspaces from "./requests/keyspaces.js";
+import { Kinds } from "./requests/kinds.js";
 import * as listings from "./requests/listings.js";
 import { acquire, holding, LOCK, type Lock, type LockOptions } from "./requests/lock.js";
 import { type OperationOptions, TypedValue } from "./requests/operations.js";
 import { type Scope, withSignal } from "./requests/scope.js";
-import { TypeCheck } from "./requests/type-check.js";
 import { UPDATE, type UpdateOptions, type Updater, Updates } from "./requests/update.js";
 import { Nodes } from "./transport/nodes.js";
 import { CONNECTION, type ConnectionOptions, Settings } from "./transport/settings.js";
@@ -37,7 +37,6 @@ const CLIENT: Checks<ClientOptions> = { keyspace: check.name, ...CONNECTION, ...
 class Shared {
   constructor(
     readonly scope: Scope,
-    readonly types = new TypeCheck(),
     readonly updates = new Updates(),
   ) {}
 }
@@ -45,7 +44,6 @@ class Shared {
 /** A client of a cluster. It connects on first use. One client serves any number of concurrent requests. */
 export class Client {
   readonly #scope: Scope;
-  readonly #types: TypeCheck;
   readonly #updates: Updates;
   readonly #isDerived: boolean;
 
@@ -57,7 +55,6 @@ export class Client {
   constructor(from?: string | readonly string[] | Shared, options: ClientOptions = {}) {
     const shared = from instanceof Shared ? from : new Shared(newScope(from, options));
     this.#scope = shared.scope;
-    this.#types = shared.types;
     this.#updates = shared.updates;
     this.#isDerived = shared === from;
   }
@@ -258,9 +255,7 @@ export class Client {
 
   /** Creates a keyspace, which this client can use at once. Returns false if `ifNotExists` has found it. */
   async createKeyspace(name: string, options: keyspaces.CreateKeyspaceOptions = {}): Promise<boolean> {
-    const isCreated = await keyspaces.create(this.keyspace(name).#scopeFor(options, keyspaces.CREATE), options);
-    this.#types.learn(name, options.dataType);
-    return isCreated;
+    return keyspaces.create(this.keyspace(name).#scopeFor(options, keyspaces.CREATE), options);
   }
 
   /** The keyspaces that the user may see. */
@@ -270,12 +265,11 @@ export class Client {
 
   /** Deletes a keyspace with all its data. Returns false if `ifExists` has found none. */
   async dropKeyspace(name: string, options: keyspaces.DropKeyspaceOptions = {}): Promise<boolean> {
-    this.#types.forget(name);
     return keyspaces.drop(this.keyspace(name).#scopeFor(options, keyspaces.DROP), options);
   }
 
   #with(changes: Partial<Scope>): Client {
-    return Reflect.construct(Client, [new Shared({ ...this.#scope, ...changes }, this.#types, this.#updates)]);
+    return Reflect.construct(Client, [new Shared({ ...this.#scope, ...changes }, this.#updates)]);
   }
 
   #scopeFor<Options extends CallOptions>(options: Options, checks: Checks<Options>): Scope {
@@ -288,7 +282,7 @@ export class Client {
   }
 
   #typed(key: Key, method?: string): TypedValue {
-    return new TypedValue(this.#scope, this.#key(key), this.#types, method);
+    return new TypedValue(this.#scope, this.#key(key), method);
   }
 }
 
@@ -300,6 +294,7 @@ function newScope(addresses: string | readonly string[] | undefined, options: Cl
     // The region of a new client is a setting of its nodes, and may be replaced if it is removed.
     region: undefined,
     nodes: new Nodes(settings),
+    kinds: new Kinds(),
     keyspace: options.keyspace ?? "default",
     timeoutMs: options.timeoutMs ?? TIMEOUT,
     attemptTimeoutMs: settings.attemptTimeout,

@@ -13,7 +13,7 @@ export interface CallOptions {
 export const CALL: Checks<CallOptions> = { signal: must("an AbortSignal", (value) => value instanceof AbortSignal) };
 
 export interface WriteOptions extends CallOptions {
-  /** The `requestId` of an error, to send the failed write again. */
+  /** An idempotency key: the `requestId` of an error, to send the failed write again, or a UUID of your own. */
   requestId?: string | undefined;
 }
 

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { Client, errors } from "mks-client";
-import { eventually, PATIENT, test } from "./cluster.js";
+import { eventually, newKeyspace, PATIENT, test } from "./cluster.js";
 import { admin, BROKEN, CLOCK_MS, encoded, FakeNode, kv, refusal } from "./fake-node.js";
 
 const WRITTEN = encoded(kv.WriteResponse, { acks: 2, written: 7n });
@@ -36,6 +37,35 @@ test("a plain put is retried, and sent as a new write only if the caller allows 
   assert.equal(sent.map(({ lastSeen }) => lastSeen).join(), "0,7,7,7,,7");
   const [first, ...later] = sent.slice(2).map(({ requestId }) => requestId);
   assert.equal(later.map((id) => id.equals(first)).join(), "true,true,false");
+});
+
+test("the caller's id without a time is marked on its first attempt only in a causal keyspace", async () => {
+  for (const keyspace of [{}, { linearizable: true }, { causal: true }]) {
+    using node = await FakeNode.start(keyspace);
+    using client = new Client(node.address, PATIENT);
+    const requests = node.answer("Kv/Put", BROKEN, WRITTEN);
+    const requestId = randomUUID();
+    await client.put("k", "v", { requestId });
+    const sent = requests.map(optionsOf);
+    assert.equal(sent.map(({ retried }) => retried).join(), `${"causal" in keyspace},true`);
+    for (const options of sent) {
+      assert.equal(options.requestId.toString("hex"), requestId.replaceAll("-", ""));
+      assert.deepEqual([options.mayBeFirst, options.lastSeen], [true, undefined]);
+    }
+  }
+});
+
+test("real nodes apply a write with the caller's UUIDv4 at once, and only once", async () => {
+  using names = await newKeyspace({ linearizable: true });
+  const claim = { ifAbsent: true, requestId: randomUUID() };
+  const { revision } = await names.put("ada", "first", claim);
+  assert.equal((await names.put("ada", "first", claim)).revision, revision);
+  for (const linearizable of [true, false]) {
+    using client = await newKeyspace({ dataType: "pn-counter", linearizable });
+    const requestId = randomUUID();
+    for (let attempt = 0; attempt < 3; attempt++) await client.counter("k").add(1, { requestId });
+    assert.equal(await client.counter("k").value(), 1n);
+  }
 });
 
 test("before the upgrade, a put is retried only in a keyspace that recognizes it", async () => {

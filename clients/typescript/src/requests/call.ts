@@ -49,6 +49,9 @@ export interface Plan<Request, Response> {
   absent?: (detail: kv.ErrorDetail) => Response;
 }
 
+/** Whether a node may have seen the write's id: from an earlier attempt, or because the caller has chosen it. */
+const mayBeRetry = ({ retried, mayBeFirst }: kv.WriteOptions) => retried || mayBeFirst;
+
 /** Sends a request when it has its turn. */
 export function send<Request, Response>(scope: Scope, plan: Plan<Request, Response>): Promise<Response> {
   const { key, repeat } = plan;
@@ -104,6 +107,11 @@ export class Call<Request, Response> {
 
   async send(): Promise<Response> {
     try {
+      // A linearizable key recognizes an id without a time anyway, and would refuse it as a retry that it can't date.
+      if (this.#write?.mayBeFirst && !this.#write.retried) {
+        const scope = { ...this.#scope, timeoutMs: this.#search.remaining };
+        this.#write.retried = await scope.kinds.mayBeCausal(scope);
+      }
       for (;;) {
         const answer = await this.#attempt(await this.#search.next());
         if (!(answer instanceof errors.MksError)) return answer;
@@ -173,7 +181,8 @@ export class Call<Request, Response> {
 
   /** The id of a plain write, if the caller knows it. The node that saw that id recognizes a retry soonest. */
   #idToRemember(): string | undefined {
-    return this.#write?.retried && this.#plan.repeat !== "deduplicated" ? uuidText(this.#write.requestId) : undefined;
+    const write = this.#plan.repeat === "deduplicated" ? undefined : this.#write;
+    return write && mayBeRetry(write) ? uuidText(write.requestId) : undefined;
   }
 
   /**
@@ -195,7 +204,7 @@ export class Call<Request, Response> {
   #region(): string {
     const { nodes, region } = this.#scope;
     const name = regionOf(this.#scope);
-    if (region || name === nodes.discovery.home.fixed || !this.#write?.retried) return name;
+    if (region || name === nodes.discovery.home.fixed || !this.#write || !mayBeRetry(this.#write)) return name;
     return nodes.namedRegions.get(uuidText(this.#write.requestId)) === name ? name : "";
   }
 
@@ -213,7 +222,7 @@ export class Call<Request, Response> {
       if (!this.#write || !this.#link) options.region = this.#region();
     }
     // Nodes take an old id for that of a retry, which they may have forgotten. No attempt has had an effect yet.
-    if (this.#write?.requestId.length && !this.#write.retried) {
+    if (this.#write?.requestId.length && !mayBeRetry(this.#write)) {
       renewRequestId(this.#scope, this.#write.requestId, this.#link && ID_AGE_MAX);
       this.#write.lastSeen = nodes.clock.lastSeen;
     }

@@ -75,12 +75,13 @@ export async function create(scope: Scope, given: CreateKeyspaceOptions): Promis
   const deletes = given.deletes ? DELETES[given.deletes] : Deletes.DELETES_UNSPECIFIED;
   const plugins = { resolver, dataType, validator, deletes };
   const settings = { n, regions, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
-  const { existed } = await send(ifNotExists ? scope : patient(scope), {
+  const { existed, keyspace } = await send(ifNotExists ? scope : patient(scope), {
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
     repeat: ifNotExists ? "deduplicated" : "never",
   });
   scope.nodes.created.set(scope.keyspace, now());
+  scope.kinds.learn(scope.keyspace, keyspace);
   return !existed;
 }
 
@@ -94,6 +95,7 @@ export async function drop(scope: Scope, { ifExists }: DropKeyspaceOptions): Pro
     throw error;
   } finally {
     nodes.created.delete(keyspace);
+    scope.kinds.forget(keyspace);
   }
 }
 

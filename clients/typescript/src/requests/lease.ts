@@ -145,9 +145,9 @@ export class Lease {
 
   /** A renewal must not wait behind the holder's other requests, and always needs the majority. */
   get #scope(): Scope {
-    const { nodes, keyspace, timeoutMs, attemptTimeoutMs } = this.#holderScope;
+    const { nodes, kinds, keyspace, timeoutMs, attemptTimeoutMs: holderMs } = this.#holderScope;
     const share = Math.max(this.#usable / ATTEMPTS_PER_LIFETIME, ATTEMPT_TIMEOUT_MIN);
-    return { nodes, keyspace, timeoutMs, attemptTimeoutMs: Math.min(attemptTimeoutMs, share), budget: this.#budget };
+    return { nodes, kinds, keyspace, timeoutMs, attemptTimeoutMs: Math.min(holderMs, share), budget: this.#budget };
   }
 
   #lose(cause: string): void {

@@ -9,7 +9,6 @@ import { Kv } from "../transport/methods.js";
 import { type Plan, send } from "./call.js";
 import { KEEP_TTL, type KeepTtl } from "./keys.js";
 import { ownError, readOptions, type Scope, withSignal, writeOptions } from "./scope.js";
-import type { TypeCheck } from "./type-check.js";
 
 /** A lifetime applies to the whole value. Conditions need a linearizable keyspace. */
 export interface OperationOptions extends WriteOptions, KeepTtl, Omit<PutBasis, "context"> {}
@@ -21,14 +20,12 @@ const OPERATION: Checks<OperationOptions> = { ...KEEP_TTL, ifAbsent: check.boole
 export class TypedValue {
   readonly #scope: Scope;
   readonly #key: kv.Key;
-  readonly #types: TypeCheck;
   readonly #method: string | undefined;
 
   /** With the name of a client's `method`, requests are refused in the keyspaces of other built-in types. */
-  constructor(scope: Scope, key: kv.Key, types: TypeCheck, method?: string) {
+  constructor(scope: Scope, key: kv.Key, method?: string) {
     this.#scope = scope;
     this.#key = key;
-    this.#types = types;
     this.#method = method;
   }
 
@@ -84,12 +81,12 @@ export class TypedValue {
   async #send<Request, Response>(plan: Plan<Request, Response>, given: WriteOptions): Promise<Response> {
     const scope = withSignal(this.#scope, given);
     try {
-      const checked = this.#method ? await this.#types.check(scope, this.#method) : scope;
+      const checked = this.#method ? await scope.kinds.check(scope, this.#method) : scope;
       return await send(checked, { ...plan, key: this.#key });
     } catch (caught) {
       const error = ownError(scope, caught);
       if (error instanceof UnknownKeyspace || error instanceof Forbidden || error instanceof Restoring) {
-        this.#types.forget(scope.keyspace);
+        scope.kinds.forget(scope.keyspace);
       }
       // A caller that retries with the error's id must not lose that id to a failed check.
       error.requestId ??= given.requestId;

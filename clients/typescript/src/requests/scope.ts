@@ -20,9 +20,11 @@ import {
 import type { RetryBudget } from "../transport/budget.js";
 import type { Nodes } from "../transport/nodes.js";
 import type { Semaphore } from "../waiting.js";
+import type { Kinds } from "./kinds.js";
 
 export interface Scope extends Readonly<RequestDefaults & CallOptions> {
   readonly nodes: Nodes;
+  readonly kinds: Kinds;
   readonly keyspace: string;
   readonly timeoutMs: number;
   readonly attemptTimeoutMs: number;
@@ -43,6 +45,7 @@ export function ownError({ signal }: Scope, caught: unknown): MksError {
   throw caught;
 }
 
+const UUID_V7 = /^.{12}7.{3}[89ab]/i;
 const WAITED_TOO_LONG =
   "the request waited too long behind others of this client, and was not sent; send fewer at once";
 
@@ -89,8 +92,8 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
     sloppy: scope.sloppy ?? false,
     nodeConfirms: scope.nodeConfirms ?? 0,
     requestId: options.requestId ? uuidBytes(options.requestId) : newRequestId(scope),
-    // The client can't know whether the caller has sent this id before.
-    retried: options.requestId !== undefined,
+    // The client can't know whether the caller has sent this id before. `Call` marks an id that has no time.
+    retried: options.requestId !== undefined && UUID_V7.test(options.requestId.replaceAll("-", "")),
     mayBeFirst: options.requestId !== undefined,
     lastSeen: undefined,
     ttlMs: toTtl(options),
