@@ -197,6 +197,35 @@ test("concurrent hits get a number each, and all of them learn of a failure", as
   await Promise.all([1, 2, 3].map(() => assert.rejects(wrong.increment("ada"), /missing/)));
 });
 
+test("the adapters take keys of any length, and store those that fit as they are", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  const keys = ["a", "b"].map((end) => "€😀".repeat(1_000) + end);
+  const cache = new KeyvMks({ client });
+  const longest = "k".repeat(4_096 - '""'.length);
+  for (const key of [...keys, longest]) await cache.set(key, key);
+  assert.deepEqual(await cache.getMany(keys), keys);
+  assert.equal((await client.get(`""${longest}`)).text, longest);
+  for await (const [key, value] of cache.iterator()) assert.equal(await cache.get(key), value);
+  await cache.clear();
+  assert.deepEqual(await client.scan().toArray(), []);
+
+  const sessions = new MksStore({ client });
+  const get = promisify(sessions.get.bind(sessions));
+  const data = { cookie: { originalMaxAge: null }, visits: 1 };
+  await promisify(sessions.set.bind(sessions))(keys[0], data);
+  await promisify(sessions.touch.bind(sessions))(keys[0], data);
+  assert.deepEqual([await get(keys[0]), await get(keys[1])], [data, null]);
+  await promisify(sessions.destroy.bind(sessions))(keys[0]);
+  assert.equal(await get(keys[0]), null);
+
+  using counters = await newKeyspace({ linearizable: true, dataType: "pn-counter" });
+  const limiter = new MksRateLimitStore({ client: counters, prefix: "long" });
+  limiter.init({ windowMs: 3_600_000 });
+  for (const key of keys) assert.equal((await limiter.increment(key)).totalHits, 1);
+  await limiter.resetAll();
+  assert.deepEqual(await counters.scan().toArray(), []);
+});
+
 test("an adapter refuses options that it would ignore", async () => {
   using client = await newKeyspace();
   for (const Adapter of [MksStore, MksRateLimitStore, KeyvMks]) {

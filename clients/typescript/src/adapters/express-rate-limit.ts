@@ -4,6 +4,7 @@ import { must } from "../arguments.js";
 import { Client } from "../index.js";
 import { clear } from "./clear.js";
 import { held } from "./conditions.js";
+import { fitted } from "./keys.js";
 import { checkAdapterOptions } from "./options.js";
 
 /** Enough for the failure of a node. Every request of the application waits for it while the cluster is down. */
@@ -78,7 +79,7 @@ export class MksRateLimitStore {
           "processes can't tell which one it is: create it at the start, or name it: new MksRateLimitStore({ prefix })",
       );
     }
-    return `rl:${JSON.stringify(this.prefix)}${key}`;
+    return fitted(`rl:${JSON.stringify(this.prefix)}${key}`);
   }
 
   init({ windowMs, limit }: { windowMs: number; limit?: unknown }): void {

@@ -5,6 +5,7 @@ import { Client, type Entry, type PutOptions } from "../index.js";
 import { TTL } from "../options.js";
 import { deleteAll } from "./clear.js";
 import { held } from "./conditions.js";
+import { fitted } from "./keys.js";
 import { checkAdapterOptions } from "./options.js";
 
 type Callback<T> = (error: unknown, result?: T) => void;
@@ -63,7 +64,7 @@ export class MksStore extends Store {
 
   override get(id: string, callback: Callback<SessionData | null>): void {
     report(async () => {
-      const entry = await this.#client.get(id);
+      const entry = await this.#client.get(fitted(id));
       if (!entry.exists) return null;
       const session = JSON.parse(entry.text);
       // `touch` renews only the TTL, so the stored time may have passed.
@@ -76,9 +77,9 @@ export class MksStore extends Store {
   override set(id: string, session: SessionData, callback?: Callback<void>): void {
     report(async () => {
       const ttlMs = this.#lifetimeMs(session);
-      if (ttlMs <= 0) return void (await this.#client.delete(id));
+      if (ttlMs <= 0) return void (await this.#client.delete(fitted(id)));
       const put = (condition: PutOptions) =>
-        held(this.#client.put(id, JSON.stringify(session), { ttlMs, ...condition }));
+        held(this.#client.put(fitted(id), JSON.stringify(session), { ttlMs, ...condition }));
       // With a condition, even the first save tells if the keyspace is not linearizable.
       if (this.#stored.has(session) || !(await put({ ifAbsent: true }))) await put({ ifPresent: true });
       this.#stored.add(session);
@@ -88,12 +89,12 @@ export class MksStore extends Store {
   override touch(id: string, session: SessionData, callback?: Callback<void>): void {
     report(async () => {
       const ttlMs = this.#lifetimeMs(session);
-      await (ttlMs > 0 ? this.#client.touch(id, { ttlMs }) : this.#client.delete(id));
+      await (ttlMs > 0 ? this.#client.touch(fitted(id), { ttlMs }) : this.#client.delete(fitted(id)));
     }, callback);
   }
 
   override destroy(id: string, callback?: Callback<void>): void {
-    report(async () => void (await this.#client.delete(id)), callback);
+    report(async () => void (await this.#client.delete(fitted(id))), callback);
   }
 
   async *#entries(): AsyncGenerator<Entry> {

@@ -4,6 +4,7 @@ import { EventEmitter } from "node:events";
 import { Client } from "../index.js";
 import { clear } from "./clear.js";
 import { held } from "./conditions.js";
+import { fitted } from "./keys.js";
 import { checkAdapterOptions } from "./options.js";
 
 export interface KeyvMksOptions {
@@ -60,7 +61,7 @@ export class KeyvMks extends EventEmitter {
 
   /** The quotes keep one namespace from being a prefix of another. */
   #key(key: string): string {
-    return JSON.stringify(this.namespace ?? "") + key;
+    return fitted(JSON.stringify(this.namespace ?? "") + key);
   }
 
   /** Returns the text that Keyv has stored, although its interface names the type of the value. */
