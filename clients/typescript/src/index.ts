@@ -11,8 +11,19 @@ export * as errors from "./errors.js";
 export type { CallOptions, RequestDefaults } from "./options.js";
 export type { BatchDelete, BatchOptions, BatchPut, DeleteRangeOptions } from "./requests/batches.js";
 export type { Cursor } from "./requests/cursor.js";
-export type { Counter, Hits, HyperLogLog, JsonDocument, LwwMap, Maximum, OrSet, Stock } from "./requests/data-types.js";
+export type {
+  Counter,
+  DocumentEntry,
+  Hits,
+  HyperLogLog,
+  JsonDocument,
+  LwwMap,
+  Maximum,
+  OrSet,
+  Stock,
+} from "./requests/data-types.js";
 export type { FilterOptions, Operators, Where } from "./requests/filters.js";
+export { Decimal } from "./requests/json.js";
 export type { DeleteOptions, PutOptions, TouchOptions } from "./requests/keys.js";
 export type { CreateKeyspaceOptions, DropKeyspaceOptions, Keyspace, KeyspaceSettings } from "./requests/keyspaces.js";
 export type { Change, Live, RangeOptions, Reset, ScanOptions, WatchEvent, WatchOptions } from "./requests/listings.js";

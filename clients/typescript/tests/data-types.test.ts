@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { errors } from "mks-client";
+import { Decimal, errors } from "mks-client";
 import { newKeyspace, test } from "./cluster.js";
 
 test("a counter loses no digit, and gives each caller its own value", async () => {
@@ -55,6 +55,25 @@ test("a document is a value, and a patch takes a condition", async () => {
   await order.patch({ c: 1 }, { ifRevision: revision });
   await assert.rejects(order.patch({ c: 2 }, { ifRevision: revision }), { reason: "CONDITION_FAILED" });
   assert.equal(await order.get("/c"), 1);
+});
+
+test("a document that is read and replaced keeps its digits, and both take part in conditions", async () => {
+  using client = await newKeyspace({ dataType: "json", linearizable: true });
+  const order = client.document("k");
+  assert.deepEqual(await order.read(), { value: null, revision: 0n, expires: undefined });
+  const created = await order.replace({ total: new Decimal("19.90") }, { ifRevision: 0n });
+  const numbers = "[0.1234567890123456789012,1E+999,-0,12345678901234567891,1.5]";
+  await client.apply("k", `{"rates":${numbers}}`, { ifRevision: created.revision, ttlMs: 3_600_000 });
+  const { value, revision, expires } = await order.read();
+  assert.deepEqual(expires, (await client.get("k")).expires);
+  const { total, rates } = value as { total: Decimal; rates: unknown[] };
+  assert.deepEqual([`${total}`, +total, rates[4], await order.get("/total")], ["19.90", 19.9, 1.5, 19.9]);
+  const replaced = await order.replace({ ...(value as object), paid: true }, { ifRevision: revision });
+  assert.equal((await client.get("k")).text, `{"paid":true,"rates":${numbers},"total":19.90}`);
+  await assert.rejects(order.replace({}, { ifRevision: revision }), errors.ConditionFailed);
+  const patched = await order.patch({ paid: false }, { ifRevision: replaced.revision });
+  assert.equal(patched.revision, (await order.read()).revision);
+  for (const wrong of ["19,90", "1\n", 19.9]) assert.throws(() => new Decimal(wrong as string), /text of a number/);
 });
 
 test("a document changes no value in silence", async () => {

@@ -1,7 +1,7 @@
 // Filters and validators.
 
 import assert from "node:assert/strict";
-import { Client, type Cursor, errors, type FilterOptions, type PresentEntry } from "mks-client";
+import { Client, type Cursor, Decimal, errors, type FilterOptions, type PresentEntry } from "mks-client";
 import { eventually, newKeyspace, PATIENT, sharedCluster, test } from "./cluster.js";
 import { encoded, FakeNode, kv } from "./fake-node.js";
 
@@ -21,6 +21,11 @@ test("a filter is sent as exact JSON", async () => {
   assert.equal(await sent({ where, fields: "/b" }), `{"where":{${json}},"fields":["/b"]}`);
   assert.equal(await sent({ where: {}, fields: ["/a,b", "/c"] }), '{"fields":["/a,b","/c"]}');
   assert.equal(await sent({ where: {} }), undefined);
+  const [id, money] = [{ hex: "7", toJSON: () => "id-7" }, { toJSON: () => ({ cents: 5 }) }];
+  assert.equal(
+    await sent({ where: { "/a": { not_in: [id] }, "/b": id, "/c": money, "/d": new Decimal("19.90") } }),
+    '{"where":{"/a":{"not_in":["id-7"]},"/b":"id-7","/c":{"eq":{"cents":5}},"/d":19.90}}',
+  );
 });
 
 for (const method of ["Range", "Scan"] as const) {

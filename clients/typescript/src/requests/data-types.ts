@@ -1,9 +1,9 @@
 // A class for each built-in data type.
 
 import { check, checkOptions } from "../arguments.js";
-import { expiryOf, quoted } from "../entries.js";
+import { type Applied, expiryOf, quoted } from "../entries.js";
 import { type CallOptions, WRITE, type WriteOptions } from "../options.js";
-import { fromJson, toJson } from "./json.js";
+import { fromExactJson, fromJson, toJson } from "./json.js";
 import type { OperationOptions, TypedValue } from "./operations.js";
 
 abstract class BuiltIn {
@@ -112,19 +112,35 @@ export class LwwMap extends BuiltIn {
   }
 }
 
+/** A document as a read found it. */
+export interface DocumentEntry {
+  /** `null` if the key is absent. A number whose digits a `number` would change is a bigint or a `Decimal`. */
+  readonly value: unknown;
+  /** In a linearizable keyspace: the revision, for `ifRevision`. Zero if the key is absent. */
+  readonly revision: bigint;
+  /** Undefined if the key is absent, or does not expire. */
+  readonly expires: Date | undefined;
+}
+
 /** A JSON document in a keyspace of the type `json`. */
 export class JsonDocument extends BuiltIn {
   /** Applies a merge patch: `null` removes a field, an object changes its fields, and any other value replaces it. */
-  async patch(patch: object, options?: OperationOptions): Promise<void> {
+  async patch(patch: object, options?: OperationOptions): Promise<Applied> {
     const json = toJson(patch);
     // A patch that is JSON text already would replace the whole document by a string.
     if (!json.startsWith("{")) throw new TypeError("a patch must be an object; use replace() for other documents");
-    await this.typed.apply(json, options);
+    return this.typed.apply(json, options);
   }
 
   /** Replaces the whole document. Here `null` is a value. */
-  async replace(document: unknown, options?: OperationOptions): Promise<void> {
-    await this.typed.apply(`replace ${toJson(document)}`, options);
+  async replace(document: unknown, options?: OperationOptions): Promise<Applied> {
+    return this.typed.apply(`replace ${toJson(document)}`, options);
+  }
+
+  /** The whole document with its revision, and with all digits of its numbers. So `replace` can write it back. */
+  async read(options?: CallOptions): Promise<DocumentEntry> {
+    const { answer = "null", revision = 0n, expiresMs = 0n } = (await this.typed.view("", options)) ?? {};
+    return { value: fromExactJson(answer.toString()), revision, expires: expiryOf(expiresMs) };
   }
 
   /** The part that a JSON pointer such as `/address/city` names, or `null`. A long integer is a bigint. */
@@ -132,7 +148,7 @@ export class JsonDocument extends BuiltIn {
     return fromJson((await this.ask(toText(pointer, "a JSON pointer"), options)) ?? "null");
   }
 
-  /** The whole document. It is `null` if the key is absent. */
+  /** The whole document. It is `null` if the key is absent. Unlike `read`, this rounds decimals to a `number`. */
   async value(options?: CallOptions): Promise<unknown> {
     return await this.get("", options);
   }

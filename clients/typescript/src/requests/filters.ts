@@ -1,12 +1,13 @@
 // The filter of a range, a scan or a watch.
 
-import { isDate, isSet } from "node:util/types";
-import { type Checks, check, type Data, described, isPlainObject, toList } from "../arguments.js";
+import { isSet } from "node:util/types";
+import { type Checks, check, type Data, toList } from "../arguments.js";
 import { quoted } from "../entries.js";
 import type * as kv from "../generated/mks/v1/kv.js";
+import { toJson } from "./json.js";
 
-/** A `Date` stands for its ISO text, as in `JSON.stringify`. */
-type Ordered = string | number | bigint | Date;
+/** An object such as a `Date` or a `Decimal` stands for what its `toJSON` returns, as in a document. */
+type Ordered = string | number | bigint | { toJSON(): unknown };
 
 /** Tests of one field, all of which must hold. An absent field matches only `ne`, `not_in` and `exists: false`. */
 export interface Operators {
@@ -51,20 +52,21 @@ export function toFilter({ where, fields, filter, argument }: FilterOptions): kv
   }
   if (argument !== undefined) throw new TypeError("argument is the input of a plugin; name the plugin with filter");
   const selection: Record<string, unknown> = {};
-  if (where && Object.keys(where).length > 0) selection.where = checkedConditions(where);
+  const conditions = Object.entries(where ?? {}).map(toCondition);
+  if (conditions.length > 0) selection.where = Object.fromEntries(conditions);
   if (fields !== undefined) selection.fields = toPointers(fields);
   if (Object.keys(selection).length === 0) return undefined;
-  return { plugin: "", argument: Buffer.from(exactJson(selection, "where")) };
+  return { plugin: "", argument: Buffer.from(toJson(selection, toOperand)) };
 }
 
-function checkedConditions(where: Where): Where {
-  for (const [pointer, condition] of Object.entries(where)) {
-    checkPointer(pointer);
-    if (Array.isArray(condition) || isSet(condition)) {
-      throw new TypeError(`the condition for ${quoted(pointer)} is a list; pass { in: [...] } or { eq: [...] }`);
-    }
+function toCondition([pointer, condition]: [string, unknown]): [string, unknown] {
+  checkPointer(pointer);
+  if (Array.isArray(condition) || isSet(condition)) {
+    throw new TypeError(`the condition for ${quoted(pointer)} is a list; pass { in: [...] } or { eq: [...] }`);
   }
-  return where;
+  // A node would take the fields of such a value for operators.
+  const isCompound = typeof Object(condition).toJSON === "function" && /^[[{]/.test(toJson(condition));
+  return [pointer, isCompound ? { eq: condition } : condition];
 }
 
 function toPointers(fields: string | readonly string[]): string[] {
@@ -84,21 +86,11 @@ function checkPointer(pointer: string): void {
   throw new TypeError(`a JSON pointer has a slash before each name, as in "/address/city", unlike ${quoted(pointer)}`);
 }
 
-/**
- * Unlike `JSON.stringify`, this writes a bigint with all its digits. It refuses what that would drop or turn into
- * `null`, because the filter would then select other keys.
- */
-function exactJson(value: unknown, name: string): string {
-  if (Array.isArray(value) || isSet(value)) return `[${[...value].map((one) => exactJson(one, name)).join()}]`;
-  if (isPlainObject(value)) {
-    const members = Object.entries(value as object);
-    return `{${members.map(([key, one]) => `${JSON.stringify(key)}:${exactJson(one, key)}`).join()}}`;
-  }
-  if (typeof value === "bigint") return `${value}`;
+/** A filter takes a set for a list. It refuses what would select other keys than the caller means. */
+function toOperand(value: unknown, name: string): unknown {
+  if (value === undefined) throw new TypeError(`${quoted(name)} in where must have a JSON value, not undefined`);
   if (Number.isInteger(value) && !Number.isSafeInteger(value)) {
     throw new RangeError(`${quoted(name)} in where has the number ${value}, which may be rounded; pass a bigint`);
   }
-  const isScalar = value === null || ["string", "boolean"].includes(typeof value) || Number.isFinite(value);
-  if (isScalar || (isDate(value) && !Number.isNaN(value.getTime()))) return JSON.stringify(value);
-  throw new TypeError(`${quoted(name)} in where must have a JSON value, not ${described(value)}`);
+  return isSet(value) ? [...value] : value;
 }
