@@ -258,6 +258,11 @@ export class Client {
     return keyspaces.create(this.keyspace(name).#scopeFor(options, keyspaces.CREATE), options);
   }
 
+  /** Changes the given settings of a keyspace. A new schema keeps the other parameters of the present one. */
+  async alterKeyspace(name: string, options: keyspaces.AlterKeyspaceOptions): Promise<void> {
+    return keyspaces.alter(this.keyspace(name).#scopeFor(options, keyspaces.ALTER), options);
+  }
+
   /** The keyspaces that the user may see. */
   async listKeyspaces(options: CallOptions = {}): Promise<keyspaces.Keyspace[]> {
     return keyspaces.list(this.#scopeFor(options, CALL));

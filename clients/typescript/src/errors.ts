@@ -300,18 +300,23 @@ export class UnknownPlugin extends MksError {
   override readonly reason = "UNKNOWN_PLUGIN";
 }
 
+/** A plugin refuses its parameters, as `json-schema` does with a faulty schema. */
+export class BadPlugin extends MksError {
+  override readonly reason = "BAD_PLUGIN";
+}
+
 /** Some members do not have the plugin yet. */
 export class NotArmed extends MksError {
   override readonly reason = "NOT_ARMED";
 }
 
-/** No majority of the voters is up, so keyspaces can't be created or dropped. */
+/** No majority of the voters is up, so keyspaces can't be created, altered or dropped. */
 export class NoLeader extends MksError {
   override readonly reason = "NO_LEADER";
   override isTransient = true;
 }
 
-/** The creation or the drop of a keyspace was not confirmed in time. */
+/** The creation, change or drop of a keyspace was not confirmed in time. */
 export class Unconfirmed extends MksError {
   override readonly reason = "UNCONFIRMED";
   override isTransient = true;

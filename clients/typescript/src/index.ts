@@ -25,7 +25,13 @@ export type {
 export type { FilterOptions, Operators, Where } from "./requests/filters.js";
 export { Decimal } from "./requests/json.js";
 export type { DeleteOptions, PutOptions, TouchOptions } from "./requests/keys.js";
-export type { CreateKeyspaceOptions, DropKeyspaceOptions, Keyspace, KeyspaceSettings } from "./requests/keyspaces.js";
+export type {
+  AlterKeyspaceOptions,
+  CreateKeyspaceOptions,
+  DropKeyspaceOptions,
+  Keyspace,
+  KeyspaceSettings,
+} from "./requests/keyspaces.js";
 export type { Change, Live, RangeOptions, Reset, ScanOptions, WatchEvent, WatchOptions } from "./requests/listings.js";
 export type { Lock, LockOptions } from "./requests/lock.js";
 export type { OperationOptions } from "./requests/operations.js";

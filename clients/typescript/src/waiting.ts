@@ -1,7 +1,7 @@
 // Timers and queues that an `AbortSignal` ends. All times are in milliseconds.
 
 /** Node.js runs a timer with a longer delay at once. */
-const TIMER_MAX = 2 ** 31 - 1;
+export const TIMER_MAX = 2 ** 31 - 1;
 const PAUSE_MIN = 20;
 const PAUSE_MAX = 500;
 

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { Client, type Cursor, Decimal, errors, type FilterOptions, type PresentEntry } from "mks-client";
-import { eventually, newKeyspace, PATIENT, sharedCluster, test } from "./cluster.js";
-import { encoded, FakeNode, kv } from "./fake-node.js";
+import { Cluster, eventually, newKeyspace, PATIENT, sharedCluster, test } from "./cluster.js";
+import { admin, encoded, FakeNode, kv } from "./fake-node.js";
 
 const OPEN = { "/state": "open" };
 
@@ -120,4 +120,37 @@ test("a validator of real nodes refuses only the invalid values", async () => {
   const [bad, good] = await checked.batch(["[]", "9"].map((total) => ({ put: total, value: `{"total": ${total}}` })));
   assert.ok(bad instanceof errors.ValueRefused && !(good instanceof errors.MksError));
   assert.equal((await checked.scan().toArray()).map(({ key }) => key).join(), "9");
+});
+
+test("a keyspace is created with a schema, and an alteration changes only what it names", async () => {
+  const cluster = await Cluster.start(1);
+  using client = new Client(cluster.addresses, { keyspace: "bills", ...PATIENT });
+  const create = (schema: object | string) => client.createKeyspace("bills", { schema, ifNotExists: true });
+  const listed = async () => (await client.listKeyspaces()).find(({ name }) => name === "bills");
+  await assert.rejects(create({ maxlength: 1 }), { name: "BadPlugin", message: /maxlength/ });
+  const schema = { required: ["total"] };
+  assert.deepEqual([await create(schema), await create(schema)], [true, false]);
+  await assert.rejects(client.put("k", "{}"), errors.ValueRefused);
+  await assert.rejects(create({ required: ["other"] }), errors.Exists);
+  assert.equal(JSON.parse(await cluster.mks("plugin", "list", "--json")).plugins.length, 1);
+
+  await cluster.mks("keyspace", "alter", "bills", "--validator", "json-schema", "--param", "format=ignore");
+  await client.alterKeyspace("bills", { schema: `{"type": "string", "format": "uuid"${" ".repeat(70_000)}}` });
+  await client.put("k", '"no UUID"');
+  await assert.rejects(client.put("k", '{"total": 1}'), errors.ValueRefused);
+
+  const before = await listed();
+  await client.alterKeyspace("bills", { ttlMs: 3_600_000, durability: "os" });
+  assert.deepEqual(await listed(), { ...before, ttlMs: 3_600_000, durability: "os" });
+  await client.alterKeyspace("bills", { ttlMs: Infinity, validator: null });
+  assert.deepEqual(await listed(), { ...before, validator: undefined, durability: "os" });
+  await assert.rejects(client.alterKeyspace("missing", { w: 1 }), errors.UnknownKeyspace);
+});
+
+test("an alteration says which nodes may still use the earlier validator", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  node.answer("Admin/AlterKeyspace", encoded(admin.KeyspaceResponse, { waits: [3n] }));
+  const unconfirmed = { name: "Unconfirmed", message: /node 3/, mayHaveHappened: true };
+  await assert.rejects(client.alterKeyspace("default", { validator: "own" }), unconfirmed);
 });

@@ -1,13 +1,14 @@
-// Creates, lists and drops keyspaces.
+// Creates, alters, lists and drops keyspaces.
 
 import { type Checks, check, must } from "../arguments.js";
-import { UnknownKeyspace } from "../errors.js";
-import { Deletes, type KeyspaceDefinition } from "../generated/mks/v1/admin.js";
+import { Unconfirmed, UnknownKeyspace } from "../errors.js";
+import { AlterKeyspaceRequest, Deletes, type KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import { Durability } from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
 import { Admin } from "../transport/methods.js";
 import { now } from "../waiting.js";
 import { send } from "./call.js";
+import { checkSchema, type Validation, withValidator } from "./schemas.js";
 import type { Scope } from "./scope.js";
 
 export interface KeyspaceSettings extends Quorums {
@@ -40,9 +41,15 @@ export interface Keyspace extends KeyspaceSettings {
   causal: boolean;
 }
 
-export interface CreateKeyspaceOptions extends KeyspaceSettings, CallOptions {
+export interface CreateKeyspaceOptions extends KeyspaceSettings, Pick<Validation, "schema">, CallOptions {
   /** Accepts a keyspace that exists with these settings. Other settings still throw `Exists`. */
   ifNotExists?: boolean | undefined;
+}
+
+/** Settings that are left out stay as they are. */
+export interface AlterKeyspaceOptions extends Quorums, Validation, Pick<KeyspaceSettings, "n">, CallOptions {
+  /** The default lifetime of new values in milliseconds, or `Infinity` for none. */
+  ttlMs?: number | undefined;
 }
 
 export interface DropKeyspaceOptions extends CallOptions {
@@ -56,6 +63,7 @@ export const CREATE: Checks<CreateKeyspaceOptions> = {
   resolver: check.name,
   dataType: check.name,
   validator: check.name,
+  schema: checkSchema,
   deletes: must('"erase" or "resolve"', (value) => value === "erase" || value === "resolve"),
   linearizable: check.boolean,
   n: check.count,
@@ -65,24 +73,47 @@ export const CREATE: Checks<CreateKeyspaceOptions> = {
   ifNotExists: check.boolean,
   ...CALL,
 };
+export const ALTER: Checks<AlterKeyspaceOptions> = {
+  schema: checkSchema,
+  validator: (value, name) => value === null || check.name(value, name),
+  n: check.count,
+  ...QUORUMS,
+  ...TTL,
+  ...CALL,
+};
 export const DROP: Checks<DropKeyspaceOptions> = { ifExists: check.boolean, ...CALL };
 
 /** A node waits some seconds for a leader and for other members. So a change that is not repeated gets all the time. */
 const patient = (scope: Scope): Scope => ({ ...scope, attemptTimeoutMs: scope.timeoutMs });
 
 export async function create(scope: Scope, given: CreateKeyspaceOptions): Promise<boolean> {
-  const { n, regions, r, w, resolver, dataType, validator, linearizable, ifNotExists = false } = given;
+  const { n, regions, r, w, resolver, dataType, linearizable, ifNotExists = false } = given;
   const deletes = given.deletes ? DELETES[given.deletes] : Deletes.DELETES_UNSPECIFIED;
-  const plugins = { resolver, dataType, validator, deletes };
+  const plugins = { resolver, dataType, deletes };
   const settings = { n, regions, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
-  const { existed, keyspace } = await send(ifNotExists ? scope : patient(scope), {
-    method: Admin.createKeyspace,
-    request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
-    repeat: ifNotExists ? "deduplicated" : "never",
-  });
+  const { existed, keyspace } = await withValidator(scope, given, (validator) =>
+    send(ifNotExists ? scope : patient(scope), {
+      method: Admin.createKeyspace,
+      request: { keyspace: { name: scope.keyspace, ...settings, validator }, ifNotExists },
+      repeat: ifNotExists ? "deduplicated" : "never",
+    }),
+  );
   scope.nodes.created.set(scope.keyspace, now());
   scope.kinds.learn(scope.keyspace, keyspace);
   return !existed;
+}
+
+export async function alter(scope: Scope, given: AlterKeyspaceOptions): Promise<void> {
+  const { n, r, w } = given;
+  const settings = { name: scope.keyspace, n, r, w, durability: toDurability(given), ttlMs: toTtl(given) };
+  const { waits } = await withValidator(scope, given, (validator) => {
+    const request = AlterKeyspaceRequest.create({ keyspace: { ...settings, validator } });
+    return send(patient(scope), { method: Admin.alterKeyspace, request, repeat: "never" });
+  });
+  if (waits.length === 0) return;
+  throw new Unconfirmed(
+    `the keyspace is changed, but node ${waits.join(", ")} may still use its earlier validator; see \`mks status\``,
+  );
 }
 
 export async function drop(scope: Scope, { ifExists }: DropKeyspaceOptions): Promise<boolean> {

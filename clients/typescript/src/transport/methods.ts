@@ -72,11 +72,15 @@ export const Kv = {
 };
 
 export const Admin = {
+  alterKeyspace: ofAdmin("AlterKeyspace", admin.AlterKeyspaceRequest, admin.KeyspaceResponse),
   createKeyspace: ofAdmin("CreateKeyspace", admin.CreateKeyspaceRequest, admin.KeyspaceResponse),
   dropKeyspace: ofAdmin("DropKeyspace", admin.DropKeyspaceRequest, admin.KeyspaceResponse),
   identity: ofAdmin("Identity", admin.IdentityRequest, admin.IdentityResponse),
+  installPlugin: ofAdmin("InstallPlugin", admin.InstallPluginRequest, admin.InstallPluginProgress),
   listKeyspaces: ofAdmin("ListKeyspaces", admin.ListKeyspacesRequest, admin.ListKeyspacesResponse),
+  listPlugins: ofAdmin("ListPlugins", admin.ListPluginsRequest, admin.ListPluginsResponse),
   members: ofAdmin("Members", admin.MembersRequest, admin.MembersResponse),
+  removePlugin: ofAdmin("RemovePlugin", admin.RemovePluginRequest, admin.RemovePluginResponse),
   ring: ofAdmin("Ring", admin.RingRequest, admin.RingResponse),
 };
 
