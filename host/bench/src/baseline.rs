@@ -343,8 +343,9 @@ impl Kv for Service {
         let (results, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
         tokio::spawn(Self::serve(Arc::clone(&self.0), request.into_inner(), results));
         let welcome = Welcome { node: 0, window: u32::try_from(QUEUE_MESSAGES_MAX).unwrap_or(u32::MAX) };
-        let first = SessionResponse { welcome: Some(welcome), results: Vec::new() };
-        let answers = frames(queued, self.0.value.len(), |results| Ok(SessionResponse { welcome: None, results }));
+        let first = SessionResponse { welcome: Some(welcome), ..SessionResponse::default() };
+        let answers =
+            frames(queued, self.0.value.len(), |results| Ok(SessionResponse { results, ..SessionResponse::default() }));
         Ok(Response::new(stream::iter([Ok(first)]).chain(answers).boxed()))
     }
 }

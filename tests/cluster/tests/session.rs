@@ -60,6 +60,7 @@ async fn a_session_has_the_messages_that_released_clients_match() {
     assert_eq!(error.cause(), mks_proto::v1::ErrorCause::UnknownCall);
 
     cluster.node(1).signal("TERM");
+    assert!(responses.message().await.unwrap().unwrap().stopping);
     let ended = responses.message().await.unwrap_err();
     assert_eq!((ended.code(), ended.message()), (tonic::Code::Unavailable, "this node is stopping; ask another node"));
     assert_eq!(mks_proto::detail_of(&ended).unwrap().cause(), mks_proto::v1::ErrorCause::Stopping);

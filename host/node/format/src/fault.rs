@@ -167,6 +167,7 @@ impl From<Fault> for ErrorDetail {
             value_omitted: fault.value_omitted,
             cause: fault.cause.into(),
             clock_ms: fault.clock_ms,
+            ..Self::default()
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::security::Caller;
 use crate::service::call::{Call, SessionReply, Waiter};
 use crate::service::convert::{self, Checker};
 use crate::service::handle::Handle;
+use futures_util::future::BoxFuture;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
 use mks_proto::v1::{
@@ -21,11 +22,12 @@ use mks_proto::v1::{
 };
 use prost::Message;
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::{Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::{Code, Status, Streaming};
 
@@ -46,22 +48,33 @@ const SMALL_RESULT_BYTES: usize = 64;
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
+/// How long a client has to close its side of the stream after the node has announced that it stops.
+const CLOSE_WAIT: Duration = Duration::from_millis(500);
 
 type InboundRequests = Streaming<SessionRequest>;
+
+/// How far the node is with stopping.
+enum Phase {
+    /// The future ends when the node begins to stop.
+    Serving(BoxFuture<'static, ()>),
+    /// The client was told. It must close its side before the timer fires.
+    Draining(Pin<Box<Sleep>>),
+    Cut,
+}
 
 /// One open `Kv.Session` call, as the stream of its responses. Dropping the stream discards the results of operations
 /// in flight.
 pub(super) struct Session<I = InboundRequests> {
     handle: Handle,
     caller: Arc<Caller>,
-    /// The stream of the client's requests. `None` once the client has closed that stream, or the node is stopping.
+    /// The stream of the client's requests. `None` once the client has closed that stream, or was cut off.
     inbound: Option<I>,
     /// The ids of the operations whose request message exceeded the size limit. The session fails these operations.
     refused: Arc<OversizedMessages>,
     /// The error that ended the request stream. The client receives this error last, after the results of all started
     /// operations.
     broken: Option<Status>,
-    stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    phase: Phase,
     welcomed: bool,
     /// Operations that were received but not started yet, because too many operations are in flight.
     waiting: std::vec::IntoIter<SessionOperation>,
@@ -99,7 +112,7 @@ impl<I> Session<I> {
             inbound: Some(inbound),
             refused,
             broken: None,
-            stopping: Some(Box::pin(stopping.wait())),
+            phase: Phase::Serving(Box::pin(stopping.wait())),
             welcomed: false,
             waiting: Vec::new().into_iter(),
             in_flight: 0,
@@ -143,6 +156,9 @@ impl<I> Session<I> {
     /// Starts the operations that the client has already sent, until the session reaches its limit of operations in
     /// flight.
     fn start_waiting(&mut self) {
+        if !matches!(self.phase, Phase::Serving(_)) {
+            self.refuse_waiting();
+        }
         if self.waiting.len() == 0 {
             return;
         }
@@ -184,10 +200,28 @@ impl<I> Session<I> {
         }
     }
 
-    /// Stops reading the client's requests because the node is shutting down. Fails the operations that were received
-    /// but have not started.
-    fn stop(&mut self) {
-        self.inbound = None;
+    /// Follows the node's stop. Returns true when the client must be told of it.
+    fn begins_to_stop(&mut self, cx: &mut Context<'_>) -> bool {
+        match &mut self.phase {
+            Phase::Serving(stops) => {
+                let has_begun = stops.as_mut().poll(cx).is_ready();
+                if has_begun {
+                    self.phase = Phase::Draining(Box::pin(sleep(CLOSE_WAIT)));
+                }
+                return has_begun;
+            }
+            Phase::Draining(timer) => {
+                if self.inbound.is_some() && timer.as_mut().poll(cx).is_ready() {
+                    (self.phase, self.inbound, self.broken) = (Phase::Cut, None, Some(stopping_status()));
+                }
+            }
+            Phase::Cut => {}
+        }
+        false
+    }
+
+    /// Fails the operations that were received but have not started, because the node stops.
+    fn refuse_waiting(&mut self) {
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
             self.ready.push_back((convert::session_fault(id, Fault::stopping()), None));
         }
@@ -215,7 +249,7 @@ impl<I> Session<I> {
             // yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
-        SessionResponse { welcome: None, results }
+        SessionResponse { results, ..SessionResponse::default() }
     }
 }
 
@@ -268,12 +302,10 @@ impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Stream for Sessio
         if !self.welcomed {
             self.welcomed = true;
             let welcome = Welcome { node: self.handle.node.0, window: SESSION_WINDOW as u32 };
-            return Poll::Ready(Some(Ok(SessionResponse { welcome: Some(welcome), results: Vec::new() })));
+            return Poll::Ready(Some(Ok(SessionResponse { welcome: Some(welcome), ..SessionResponse::default() })));
         }
-        let stops = self.stopping.as_mut().is_some_and(|stopping| stopping.as_mut().poll(cx).is_ready());
-        if stops {
-            self.stopping = None;
-            self.stop();
+        if self.begins_to_stop(cx) {
+            return Poll::Ready(Some(Ok(SessionResponse { stopping: true, ..SessionResponse::default() })));
         }
         self.take_replies(cx);
         self.read(cx);
@@ -283,15 +315,12 @@ impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Stream for Sessio
         if self.inbound.is_some() || self.in_flight > 0 {
             return Poll::Pending;
         }
-        if let Some(status) = self.broken.take() {
-            return Poll::Ready(Some(Err(status)));
-        }
-        let stopped = self.stopping.is_none();
-        Poll::Ready(stopped.then(|| Err(stopping_status())))
+        Poll::Ready(self.broken.take().map(Err))
     }
 }
 
-/// Ends the session of a node that stops. Released clients match its code and its message.
+/// Ends a session that its client keeps open while the node stops. Released clients match its code and
+/// its message.
 fn stopping_status() -> Status {
     let fault = Fault::new(Reason::Busy, "this node is stopping; ask another node").with_cause(ErrorCause::Stopping);
     mks_proto::status_of(&ErrorDetail { code: Code::Unavailable as u32, ..fault.into() })

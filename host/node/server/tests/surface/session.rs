@@ -278,6 +278,23 @@ async fn a_client_that_half_closes_its_session_still_gets_every_result() {
 }
 
 #[tokio::test]
+async fn a_stopping_node_says_so_and_ends_a_closed_session_without_an_error() {
+    let node = FakeNode::start().await;
+    let mut client = Client::connect(&node).await;
+    client.send([(1, put(HELD, "v"))]).await;
+    until("the call is in progress", || node.held() == 1).await;
+    node.stop();
+    assert!(client.responses.message().await.unwrap().unwrap().stopping);
+    client.send([(2, put("late", "v"))]).await;
+    client.requests = mpsc::channel(1).0;
+    assert_eq!(word(&client.results(1).await[0]), (2, "BUSY".into()));
+    node.release();
+    assert_eq!(word(&client.results(1).await[0]), (1, "written".into()));
+    assert!(client.ending().await.is_none());
+    node.stopped().await;
+}
+
+#[tokio::test]
 async fn a_stopping_node_answers_the_operations_in_progress() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
