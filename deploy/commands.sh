@@ -10,7 +10,8 @@ release_libraries() {
   package_crates --quiet
   cp "$CARGO_TARGET_DIR"/package/mks-*-"$(workspace_version)".crate dist
   install_python_client "$python_client_venv"
-  (cd clients/python && "$python_client_venv/bin/hatchling" build --directory "$root/dist")
+  (cd clients/python && "$python_client_venv/bin/maturin" sdist --out "$root/dist")
+  (cd clients/python && "$python_client_venv/bin/maturin" build --locked --release --out "$root/dist")
   install_typescript_client
   cp "$typescript_project/mks-client.tgz" "dist/mks-client-$(workspace_version).tgz"
   deploy/checksums dist

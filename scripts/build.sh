@@ -2,8 +2,9 @@
 # Builds mks, the default plugins and the bindings of the SDK. ./dev sources this file.
 # shellcheck disable=SC2154
 
-# The packages of every build in the profile dev. The operator is left out, because kube would add features to others.
-dev_packages=(--workspace --exclude mks-operator)
+# The packages of every build in the profile dev. The operator is left out, because kube would add features to others,
+# and so is the module of the Python client, which maturin builds.
+dev_packages=(--workspace --exclude mks-operator --exclude mks-python)
 
 # Builds mks in the profile $1: dev, profiling or release. An optimised build has RocksDB only if the caller enabled it.
 #

@@ -125,7 +125,9 @@ install_python_client() {
     cp "$requirements" "$1/installed.txt"
   fi
   rm -rf "$1/wheel"
-  "${pip[@]}" wheel --no-deps --no-build-isolation --wheel-dir "$1/wheel" ./clients/python || die "the wheel was not built; see above"
+  # An optimised build takes minutes longer.
+  PATH="$1/bin:$PATH" MATURIN_PEP517_ARGS='--locked --profile dev' bounded "$build_timeout" "${pip[@]}" wheel \
+    --no-deps --no-build-isolation --wheel-dir "$1/wheel" ./clients/python || die "the wheel was not built; see above"
   "${pip[@]}" install --no-deps --force-reinstall "$1"/wheel/*.whl
 }
 

@@ -41,13 +41,12 @@ run_cargo_deny() {
 
 lint_python() {
   local bin="$python_client_venv/bin"
-  # Building the wheel also generates the type stubs that mypy needs.
   install_python_client "$python_client_venv"
   step "ruff and mypy"
   "$bin/ruff" check --quiet --no-cache .
   "$bin/ruff" format --quiet --no-cache --diff clients examples scripts tests/clients
   "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" \
-    --exclude examples/json-merge clients/python/src examples scripts tests/clients tests/cluster/python/relay.py
+    --exclude examples/json-merge clients/python/{src,build_backend.py} examples scripts tests/clients tests/cluster/python/relay.py
 }
 
 # The runtime of plugins in Python is checked against the bindings that componentize-py generates.

@@ -65,28 +65,6 @@ jobs:
       - uses: ./.github/actions/setup
       - run: .github/as-root ./dev test --no-skips --lane languages -- --include-ignored
 
-  python-lowest:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - uses: ./.github/actions/setup
-      - name: The Python client works with the lowest versions that it allows
-        run: |
-          pins=()
-          for package in grpcio grpcio-tools protobuf xxhash; do
-            lowest=$(grep -oP "\"$package>=\K[0-9.]+" clients/python/pyproject.toml)
-            pins+=("$package==$lowest")
-            sed -i "s/^$package==.*/$package==$lowest/" clients/python/requirements-dev.txt
-          done
-          # The lowest grpcio-tools imports pkg_resources, which later versions of setuptools lack.
-          echo 'setuptools<81' >>clients/python/requirements-dev.txt
-          ./dev test --no-skips --lane python
-          # This fails if the tests ran with other versions.
-          ~/.cache/mks/target/python-client/bin/pip install --dry-run --no-index "${pins[@]}"
-
   fuzzing:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

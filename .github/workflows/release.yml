@@ -80,12 +80,49 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: libraries
-          path: dist/mks*
+          # The job `wheels` builds those for older systems too.
+          path: |
+            dist/mks*
+            !dist/*.whl
+          if-no-files-found: error
+
+  wheels:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel, windows-2025]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: PyO3/maturin-action@v1
+        with:
+          working-directory: clients/python
+          rust-toolchain: stable
+          manylinux: "2_28"
+          args: --locked --release --out ../../dist
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.x"
+      - name: The wheel installs, and its calls run
+        run: |
+          python -m pip install --no-index dist/*.whl
+          python scripts/check_wheel.py
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.runner }}
+          path: dist/*.whl
           if-no-files-found: error
 
   draft:
     if: github.ref_type == 'tag'
-    needs: [linux, macos, libraries]
+    needs: [linux, macos, libraries, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

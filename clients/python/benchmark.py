@@ -38,6 +38,7 @@ async def blocking(request: Callable[[str], object], count: int) -> None:
 async def compare(client: Client, options: argparse.Namespace) -> None:
     """The clients take turns, so that all meet the same noise. The first round only warms them up."""
     results: dict[str, list[float]] = defaultdict(list)
+    plain = redis.from_url(options.redis)
     async with AsyncClient(options.mks, keyspace=NAME) as ours, redis.asyncio.from_url(options.redis) as theirs:
         loads = {
             "put, 32 tasks: mks": partial(with_tasks, 32, lambda key: ours.put(key, VALUE)),
@@ -47,7 +48,9 @@ async def compare(client: Client, options: argparse.Namespace) -> None:
             "get, 1 task: mks": partial(with_tasks, 1, ours.get),
             "get, 1 task: redis-py": partial(with_tasks, 1, theirs.get),
             "get, blocking: mks": partial(blocking, client.get),
-            "get, blocking: redis-py": partial(blocking, redis.from_url(options.redis).get),
+            "get, blocking: redis-py": partial(blocking, plain.get),
+            "put, blocking: mks": partial(blocking, lambda key: client.put(key, VALUE)),
+            "put, blocking: redis-py": partial(blocking, lambda key: plain.set(key, VALUE)),
         }
         try:
             for _, (name, load) in itertools.product(range(1 + options.rounds), loads.items()):

@@ -3,6 +3,7 @@
 Usage: orders.py place ID CUSTOMER SKU... | note ID TEXT | pay ID | ship ID | with SKU | feed STATE
 """
 
+import contextlib
 import json
 import sys
 
@@ -11,11 +12,11 @@ from mks_client import Change, Client, Live, errors
 
 def advance(orders: Client, number: str, old: str, new: str) -> None:
     """Changes the state only from `old`. The condition fails if another user has changed the order since the read."""
-    while (order := orders.get(number)).text and json.loads(order.text)["state"] == old:
-        try:
-            return orders.document(number).patch({"state": new}, if_revision=order.revision)
-        except errors.ConditionFailed:
-            continue
+    document = orders.document(number)
+    while (order := document.read()).value and order.value["state"] == old:
+        with contextlib.suppress(errors.ConditionFailed):
+            document.patch({"state": new}, if_revision=order.revision)
+            return
     sys.exit(f"order {number} is not {old}")
 
 

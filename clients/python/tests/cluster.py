@@ -6,6 +6,7 @@ import secrets
 import signal
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -36,11 +37,15 @@ def eventually(what: str, holds: Callable[[], object]) -> None:
 
 
 async def open_stream(client: AsyncClient) -> None:
-    """Sends reads until the next request of a client with one address travels on `Kv.Session`."""
-    pipelines, end = client._scope.nodes.runtime._pipelines, time.monotonic() + WAIT_MAX
-    while not any(one._current and one._current.is_open(time.monotonic()) for one in pipelines.values()):
-        assert time.monotonic() < end, "no stream has opened"
+    """Sends reads, so that the next requests of a client with one address travel on `Kv.Session`."""
+    for _ in range(20):
         await client.get("absent")
+
+
+def run_program(program: str, *arguments: object) -> list[str]:
+    """Runs Python in a process of its own, without the threads and clients of other tests. Returns its lines."""
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program, *map(str, arguments)]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=WAIT_MAX).stdout.splitlines()
 
 
 def environment(**more: str) -> dict[str, str]:

@@ -1,13 +1,13 @@
 """What the asyncio client does not share with the blocking one: its calls, streams, tasks and cancellation."""
 
 import asyncio
-import contextlib
 import gc
+from concurrent.futures import ThreadPoolExecutor
 
-import grpc
 import pytest
+import uvloop
 
-from cluster import PATIENT, WAIT_MAX, open_stream
+from cluster import PATIENT, Cluster, open_stream
 from mks_client import AsyncClient, Change, Live, errors
 
 
@@ -79,22 +79,25 @@ def test_a_watch_survives_a_cancelled_wait_and_ends_when_it_is_closed(run):
     run(test)
 
 
-def test_a_watch_that_nothing_refers_to_ends_its_stream(run):
-    async def test(client):
-        for is_reading in (False, True):
-            watch = client.watch("k")
-            while await anext(watch) != Live():
-                pass
-            if is_reading:
-                with pytest.raises(asyncio.TimeoutError):
-                    await asyncio.wait_for(anext(watch), 0.05)
-            call = watch._stream._call
-            del watch
-            await asyncio.sleep(0)
-            gc.collect()
-            assert await asyncio.wait_for(call.code(), WAIT_MAX) == grpc.StatusCode.CANCELLED
+def test_a_watch_that_nothing_refers_to_ends_its_stream(tmp_path):
+    async def main(addresses):
+        async with AsyncClient(addresses, **PATIENT) as client:
+            for number, is_reading in enumerate((False, True, False)):
+                # The node has room for one watch of a key.
+                watch = client.watch(f"key {number}")
+                while await anext(watch) != Live():
+                    pass
+                with pytest.raises(errors.Busy):
+                    await anext(client.options(timeout=2).watch("another key"))
+                if is_reading:
+                    with pytest.raises(asyncio.TimeoutError):
+                        await asyncio.wait_for(anext(watch), 0.05)
+                del watch
+                await asyncio.sleep(0)
+                gc.collect()
 
-    run(test)
+    with Cluster(tmp_path / "cluster", 1, limits="watched_partitions_max = 1") as cluster:
+        asyncio.run(main(cluster.addresses))
 
 
 def test_tasks_take_turns_with_a_lock_and_a_cancelled_holder_releases_it(run):
@@ -117,10 +120,24 @@ def test_tasks_take_turns_with_a_lock_and_a_cancelled_holder_releases_it(run):
     run(test)
 
 
-def test_a_client_refuses_a_second_event_loop(cluster):
-    client = AsyncClient(cluster.addresses, **PATIENT)
-    with contextlib.closing(asyncio.new_event_loop()) as first:
-        first.run_until_complete(client.get("k"))
-        with pytest.raises(RuntimeError, match="another event loop"):
-            asyncio.run(client.get("k"))
-        first.run_until_complete(client.close())
+class LoopWithoutReaders(asyncio.SelectorEventLoop):
+    """Like the default loop of Windows."""
+
+    def add_reader(self, *_):
+        raise NotImplementedError
+
+
+def test_event_loops_of_each_kind_share_a_client(cluster):
+    client = AsyncClient(cluster.addresses, keyspace=cluster.keyspace("--datatype", "pn-counter"), **PATIENT)
+
+    async def add():
+        await asyncio.gather(*(client.counter("k").add() for _ in range(20)))
+
+    def run_on(create):
+        loop = create()
+        loop.run_until_complete(add())
+        loop.close()
+
+    with ThreadPoolExecutor(3) as pool:
+        list(pool.map(run_on, [asyncio.new_event_loop, uvloop.new_event_loop, LoopWithoutReaders] * 2))
+    assert asyncio.run(client.counter("k").value()) == 120

@@ -9,6 +9,7 @@ import pytest
 from django.conf import settings
 from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import cache
+from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpResponse
 from django.test import Client as Browser
 from django.urls import path
@@ -128,3 +129,15 @@ def test_add_and_incr_are_atomic_and_incr_keeps_the_timeout(site):
         assert expires and client.get(cache.make_key("hits")).expires == expires
     with pytest.raises(ValueError, match="not found"):
         cache.incr("absent")
+
+
+@pytest.mark.filterwarnings("ignore::django.core.cache.CacheKeyWarning")
+def test_the_cache_takes_the_usual_options_and_keys_of_any_length(site):
+    own = MksCache(site.addresses, {"OPTIONS": {"MAX_ENTRIES": 1, "CULL_FREQUENCY": 2, **PATIENT}})
+    values = {"x" * 100_000 + end: end for end in "ab"}
+    own.set_many(values)
+    assert own.get_many(values) == values
+    own.clear()
+    assert own.get_many(values) == {}
+    with pytest.raises(ImproperlyConfigured, match="timeot"):
+        MksCache(site.addresses, {"OPTIONS": {"timeot": 1}})

@@ -7,7 +7,6 @@ import logging
 import random
 import threading
 import time
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -25,12 +24,11 @@ def test_iterators_continue_when_their_node_freezes(faulty):
     values = {(f"p{number % 2}", f"{number:03}"): bytes(100_000) for number in range(240)}
     with Client(faulty.addresses, keyspace=name, timeout=120, attempt_timeout=50) as writer:
         writer.options(w=3).put_many(values)
-    window = {"grpc.http2.bdp_probe": 0}
-    with Client(faulty.addresses, keyspace=name, grpc_options=window, **TIMEOUTS) as client:
+    with Client(faulty.addresses, keyspace=name, **TIMEOUTS) as client:
         watch, scan, pages = client.watch("watched"), client.scan(), client.range("p0")
         assert Live() in watch
-        scanned, paged = [next(scan)], [next(pages)]
-        with faulty.node(watch._inner._address).paused():
+        watched_at, scanned, paged = client.address, [next(scan)], [next(pages)]
+        with faulty.node(watched_at).paused():
             paged += pages
             scanned += scan
             eventually("a put is acknowledged", lambda: is_put(client, "watched", "after"))
@@ -168,10 +166,7 @@ def test_additions_count_once_and_watchers_end_with_the_final_state(faulty, requ
             load.stop.set()
         added, updated = [adder.result() for adder in adders], sum(updater.result() for updater in updaters)
         print(f"{faults} faults, {sum(added)} additions, {updated} updates; writes and unknown: {writer.result()}")
-        print(
-            "failed attempts:",
-            dict(Counter(record.args[1] for record in caplog.records if record.msg.startswith("an attempt"))),
-        )
+        print("failed attempts:", sum(record.levelno == logging.DEBUG for record in caplog.records))
         expected = [sum(len(range(number, count, 3)) for count in added) for number in range(3)]
         assert [counters.counter(f"counter {number}").value() for number in range(3)] == expected
         assert load.client.keyspace(load.linearizable).get("sum").text == str(updated)

@@ -81,3 +81,10 @@ def test_a_wrong_configuration_is_reported(cluster):
         storage_from_string("mks://127.0.0.1:7400/limits?token=1")
     with pytest.raises(ConfigurationError, match="timeot"):
         storage_from_string("mks://", timeot=1)
+
+
+def test_keys_of_any_length_count_apart(cluster):
+    limiter, url = FixedWindowRateLimiter(storage_of(cluster)), "/search?q=" + "ä" * 50_000
+    assert limiter.hit(HUNDRED, url + "1", cost=100) and not limiter.hit(HUNDRED, url + "1")
+    assert limiter.hit(HUNDRED, url + "2")
+    assert limiter.storage.reset() == 2

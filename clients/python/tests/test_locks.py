@@ -1,23 +1,18 @@
 """What a lock reports, and what it leaves behind after a loss, an interruption or a fork."""
 
 import asyncio
-import subprocess
-import sys
-from functools import partial
+import contextlib
+import ctypes
+import signal
+import threading
 
-import grpc
 import pytest
 
-from cluster import PATIENT, WAIT_MAX, Cluster, eventually
-from mks_client import AsyncClient, Client, _locks, errors
-from mks_client._proto import kv
-from mks_client._transport.hedge import WatchedWrite
-from mks_client._transport.runtime import Failure, now
-from mks_client._transport.tasks import Tasks
-from mks_client._transport.threads import Threads
+from cluster import PATIENT, WAIT_MAX, Cluster, eventually, run_program
+from mks_client import AsyncClient, Client, errors
+from relay import Relay
 
 HOUR = 3600
-LOST_ANSWER = Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed")
 
 
 @pytest.fixture(scope="module")
@@ -38,26 +33,28 @@ def key(request):
 
 
 @pytest.fixture
-def intercept(monkeypatch):
-    """Hands the next call of a method to `handle`, with a coroutine function that makes the real call."""
+def relay(cluster):
+    with Relay(cluster.nodes[0].address) as relay:
+        yield relay
 
-    def install(runtime, method, handle):
-        real_call, real_write, handlers = runtime.call, WatchedWrite.send, [handle]
 
-        def route(path, send):
-            return handlers.pop()(send) if handlers and path.endswith("/" + method) else send()
+@pytest.fixture
+def relayed(relay, locks):
+    """A client behind the relay, which has its connection."""
+    with Client(relay.address, keyspace=locks, route=False, **PATIENT) as client:
+        with client.lock("first", ttl=HOUR):
+            pass
+        yield client
 
-        def call(self, address, path, *arguments):
-            return route(path, partial(real_call, self, address, path, *arguments))
 
-        def write(self, *arguments):
-            send = partial(real_write, self, *arguments)
-            return route(self._path, send) if isinstance(self._nodes.runtime, runtime) else send()
-
-        monkeypatch.setattr(runtime, "call", call)
-        monkeypatch.setattr(WatchedWrite, "send", write)
-
-    return install
+@contextlib.contextmanager
+def meanwhile(work):
+    thread = threading.Thread(target=work)
+    thread.start()
+    try:
+        yield
+    finally:
+        thread.join()
 
 
 def test_a_loss_that_the_release_finds_is_raised(client, key):
@@ -78,94 +75,77 @@ def test_a_loss_does_not_mask_the_exception_of_the_block(client, key, caplog):
     assert "was lost" in caplog.text
 
 
-def test_a_suspend_ends_a_lock_and_release_does_not_repeat_a_known_loss(client, key, monkeypatch):
-    lock = client.lock(key, ttl=HOUR)
+def test_release_does_not_repeat_a_known_loss(client, key):
+    lock = client.lock(key, ttl=2)
     lock.acquire()
-    wakes = now() + 0.1
-    monkeypatch.setattr(_locks, "now", lambda: now() + HOUR * (now() > wakes))
+    client.delete(key)
     assert lock.wait_lost()
     lock.release()
 
 
-def test_a_retried_or_unconfirmed_release_is_no_loss(client, key, intercept, caplog):
-    async def lose_answer(send):
-        await send()
-        return LOST_ANSWER
+def test_a_lock_is_renewed_while_other_code_holds_the_gil(client, key):
+    def is_kept(ttl):
+        with contextlib.suppress(errors.LockLost):
+            with client.lock(key, ttl=ttl):
+                # Unlike CDLL, this keeps the GIL during the call.
+                ctypes.PyDLL(None).sleep(ttl)
+            return True
+        return False
 
-    async def refuse(_):
-        return Failure(grpc.StatusCode.ABORTED, "", kv.ErrorDetail(reason="OUTCOME_UNKNOWN"))
+    # A busy machine can lose a short lock.
+    assert any(map(is_kept, (3, 12, 48)))
 
-    intercept(Threads, "DeleteIf", lose_answer)
-    with client.lock(key, ttl=HOUR):
-        pass
-    assert not client.get(key) and "lock" not in caplog.text
-    intercept(Threads, "DeleteIf", refuse)
-    with client.lock(key, ttl=HOUR):
-        pass
+
+def test_a_release_that_is_sent_again_is_no_loss(client, relay, relayed, key, caplog):
+    def lose_answer():
+        relay.has_held.wait(WAIT_MAX)
+        eventually("the lock is free", lambda: not client.get(key))
+        relay.cut()
+        relay.resume()
+
+    with meanwhile(lose_answer), relayed.lock(key, ttl=HOUR):
+        relay.hold("answers")
+    assert "lock" not in caplog.text
+
+
+def test_an_unconfirmed_release_is_no_loss(relay, relayed, key, caplog):
+    with relayed.options(timeout=5).lock(key, ttl=HOUR):
+        relay.hold("answers")
     assert "was not released" in caplog.text
 
 
-@pytest.mark.parametrize("method", ["PutIf", "DeleteIf"])
-@pytest.mark.parametrize("arrives", ["before", "after"])
-def test_an_interrupt_leaves_no_lock(client, key, intercept, monkeypatch, method, arrives):
-    delayed = []
+@pytest.mark.parametrize("step", ["acquire", "release"])
+@pytest.mark.parametrize("held", ["requests", "answers"])
+def test_an_interrupt_leaves_no_lock(client, relay, relayed, key, step, held):
+    def interrupt():
+        relay.has_held.wait(WAIT_MAX)
+        signal.raise_signal(signal.SIGINT)
 
-    async def interrupt(send):
-        if arrives == "before":
-            await send()
-        else:
-            delayed.append(send)
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(_locks, "_ABANDON_WAIT", WAIT_MAX)
-    intercept(Threads, method, interrupt)
-    with pytest.raises(KeyboardInterrupt), client.lock(key, ttl=HOUR):
-        pass
-    for send in delayed:
-        asyncio.run(send())
-    assert not client.get(key)
+    lock = relayed.lock(key, ttl=HOUR)
+    if step == "release":
+        lock.acquire()
+    with relay.holding(held), meanwhile(interrupt), pytest.raises(KeyboardInterrupt):
+        getattr(lock, step)()
+    with client.lock(key, ttl=HOUR, wait=WAIT_MAX):
+        assert not lock.held
 
 
-def test_a_channel_is_not_used_again_after_an_interrupt(client, key, monkeypatch):
-    start, interrupted = Threads._start, []
-
-    def interrupt_once(runtime, kind, address, *arguments):
-        if not interrupted:
-            interrupted.append((runtime, address, runtime._channel(address)))
-            raise KeyboardInterrupt
-        return start(runtime, kind, address, *arguments)
-
-    monkeypatch.setattr(Threads, "_start", interrupt_once)
-    with pytest.raises(KeyboardInterrupt):
-        client.get(key)
-    runtime, address, channel = interrupted[0]
-    assert runtime._channel(address) is not channel
-    assert not client.get(key)
-
-
-@pytest.mark.parametrize(("method", "is_sent"), [("PutIf", True), ("DeleteIf", False)])
+@pytest.mark.parametrize(("step", "held"), [("acquire", "answers"), ("release", "requests")])
 @pytest.mark.parametrize("cancellations", [1, 2])
-def test_a_cancelled_task_leaves_no_lock(cluster, locks, client, key, intercept, method, is_sent, cancellations):
+def test_a_cancelled_task_leaves_no_lock(relay, locks, client, key, step, held, cancellations):
     async def main():
-        hangs = asyncio.Event()
-
-        async def hang(send):
-            if is_sent:
-                await send()
-            hangs.set()
-            await asyncio.sleep(HOUR)
-
-        async def hold():
-            async with holder.lock(key, ttl=HOUR):
-                pass
-
-        intercept(Tasks, method, hang)
-        async with AsyncClient(cluster.addresses, keyspace=locks, **PATIENT) as holder:
-            task = asyncio.create_task(hold())
-            await hangs.wait()
-            for _ in range(cancellations):
-                task.cancel()
-                await asyncio.sleep(0)
+        async with AsyncClient(relay.address, keyspace=locks, route=False, **PATIENT) as holder:
+            lock = holder.lock(key, ttl=HOUR)
+            await lock.acquire()
+            if step == "acquire":
+                await lock.release()
+            with relay.holding(held):
+                task = asyncio.create_task(getattr(lock, step)())
+                await asyncio.to_thread(relay.has_held.wait, WAIT_MAX)
+                await asyncio.to_thread(eventually, "the lock is taken", lambda: client.get(key))
+                for _ in range(cancellations):
+                    task.cancel()
+                    await asyncio.sleep(0)
             with pytest.raises(asyncio.CancelledError):
                 await task
             await asyncio.to_thread(eventually, "the lock is free", lambda: not client.get(key))
@@ -173,18 +153,13 @@ def test_a_cancelled_task_leaves_no_lock(cluster, locks, client, key, intercept,
     asyncio.run(main())
 
 
-def test_an_acquisition_with_an_unknown_outcome_leaves_no_lock(client, key, intercept):
-    async def fail(send):
-        await send()
-        return Failure(grpc.StatusCode.INTERNAL, "", kv.ErrorDetail(reason="INTERNAL"))
-
-    intercept(Threads, "PutIf", fail)
-    with pytest.raises(errors.Internal):
-        client.lock(key, ttl=HOUR).acquire()
-    eventually("the lock is free", lambda: not client.get(key))
+def test_an_acquisition_with_an_unknown_outcome_leaves_no_lock(client, relay, relayed, key):
+    with relay.holding("answers"), pytest.raises(errors.NoAnswer):
+        relayed.options(timeout=2).lock(key, ttl=HOUR).acquire()
+    with client.lock(key, ttl=HOUR, wait=WAIT_MAX) as lock:
+        assert lock.held
 
 
-# It runs in a process of its own, because pytest has the threads and clients of other tests.
 FORKING_HOLDER = f"""
 import os, signal, sys
 from mks_client import Client
@@ -203,9 +178,8 @@ with client.lock(key, ttl={HOUR}) as lock:
 
 @pytest.mark.parametrize("ending", ["sys.exit()", "lock.release()", "pass"])
 def test_a_forked_child_neither_holds_nor_releases_the_lock(cluster, locks, key, ending):
-    command = [sys.executable, "-c", FORKING_HOLDER, cluster.addresses, locks, key, ending]
-    printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
-    assert printed.splitlines() == ["child False True", "parent 0 True True"]
+    printed = run_program(FORKING_HOLDER, cluster.addresses, locks, key, ending)
+    assert printed == ["child False True", "parent 0 True True"]
 
 
 def test_the_margin_follows_the_clock_limit_of_the_cluster(tmp_path):

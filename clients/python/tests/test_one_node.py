@@ -63,7 +63,7 @@ def test_a_method_refuses_another_type_until_the_keyspace_is_created_with_its_ow
     client = client.keyspace(name)
     client.counter("k").add(1)
     for method in (client.set, client.map, client.maximum, client.hyperloglog, client.stock):
-        with pytest.raises(errors.Invalid, match="Use counter"):
+        with pytest.raises(errors.Invalid, match="is a counter"):
             method("k").value()
     with pytest.raises(errors.Invalid, match="pn-counter"):
         client.set("k").add("4711")
@@ -152,7 +152,7 @@ def test_a_document_takes_patches_and_answers_pointers(keyspace):
         order.patch('{"total": 1}')
     with pytest.raises(ValueError, match="one value would be lost"):
         order.replace({"address": {1: "number", "1": "text"}})
-    with pytest.raises(errors.Invalid, match="Use document"):
+    with pytest.raises(errors.Invalid, match="is a document"):
         client.map("k").value()
 
 

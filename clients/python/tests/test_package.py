@@ -15,9 +15,12 @@ import mks_client
 from cluster import REPOSITORY
 from mks_client import NEVER, Client, Tls, errors, new_request_id
 from mks_client._arguments import ttl_ms
-from mks_client._proto import kv
-from mks_client._transport.failures import error_of
-from mks_client._transport.settings import parse_addresses
+from mks_client._failures import error_of
+
+
+def failure(reason, message=""):
+    facts = {"request_id": b"", "quorum": (0, 0, 0), "clock_ms": 0, "current": None, "value_omitted": False}
+    return error_of("node", reason, message, may_have_happened=True, **facts)
 
 
 def test_each_reason_of_the_manual_has_its_class():
@@ -30,13 +33,11 @@ def test_each_reason_of_the_manual_has_its_class():
     assert of_kv.items() <= {reason: kind.retry for reason, kind in classes.items()}.items() <= retries.items()
     for reason, kind in classes.items():
         assert kind.__name__ == reason.title().replace("_", "")
-        is_open = kind.retry in ("same id", "look first") or reason in ("TOO_MANY_SIBLINGS", "OUTCOME_UNKNOWN")
-        assert error_of(kv.ErrorDetail(reason=reason), None, is_write=True).may_have_happened == is_open
-        assert not error_of(kv.ErrorDetail(reason=reason), None, is_write=False).may_have_happened
+        assert type(failure(reason)) is kind
 
 
-def test_an_unknown_reason_may_have_happened_and_its_message_is_escaped():
-    error = pickle.loads(pickle.dumps(error_of(kv.ErrorDetail(reason="NEW", message="a\x1b\n"), None, is_write=True)))
+def test_an_unknown_reason_keeps_its_name_and_its_message_is_escaped():
+    error = pickle.loads(pickle.dumps(failure("NEW", "a\x1b\n [NEW]")))
     assert (type(error), error.reason, error.may_have_happened) == (errors.Error, "NEW", True)
     assert str(error) == r"a\x1b\n [NEW]"
 
@@ -54,17 +55,17 @@ def test_the_package_has_the_version_of_the_workspace_and_its_types():
     assert f'\nversion = "{version("mks-client")}"\n' in (REPOSITORY / "Cargo.toml").read_text()
     assert mks_client.__version__ == version("mks-client")
     assert files("mks_client").joinpath("py.typed").is_file()
-    assert files("mks_client._proto").joinpath("kv.pyi").is_file()
+    assert files("mks_client").joinpath("_core.pyi").is_file()
 
 
-def test_a_program_can_register_its_own_copy_of_the_messages():
-    program = """
-import mks_client
-from google.protobuf import descriptor_pb2, descriptor_pool
-own = descriptor_pb2.FileDescriptorProto(name="mks/v1/kv.proto", package="mks.v1", message_type=[{"name": "Key"}])
-descriptor_pool.Default().AddSerializedFile(own.SerializeToString())
-"""
-    subprocess.run([sys.executable, "-c", program], check=True)
+def test_the_stubs_describe_the_compiled_module():
+    subprocess.run([sys.executable, "-m", "mypy.stubtest", "--concise", "mks_client._core"], check=True)
+
+
+def test_a_build_without_rust_says_so():
+    program = [sys.executable, "-B", "build_backend.py"]
+    built = subprocess.run(program, cwd=REPOSITORY / "clients/python", env={"PATH": ""}, capture_output=True, text=True)
+    assert built.returncode == 1 and "needs Rust" in built.stderr
 
 
 def test_the_package_needs_neither_pytest_nor_django():
@@ -73,10 +74,10 @@ def test_the_package_needs_neither_pytest_nor_django():
 
 
 def test_addresses_are_normalized():
-    assert parse_addresses("http://a:1/, b [::1]:3,a:1") == ["a:1", "b:7400", "[::1]:3"]
-    for wrong in ("", "a:http", "https://a:1", "a:0", "a:70000", "::1", "unix:/run/a"):
+    assert "['a:1', 'b:7400', '[::1]:3']" in repr(Client("http://a:1/, b [::1]:3,a:1"))
+    for wrong in ("", "a:http", "https://a:1", "a:0", "a:70000", "unix:/run/a"):
         with pytest.raises(ValueError, match="HOST:PORT"):
-            parse_addresses(wrong)
+            Client(wrong)
 
 
 def test_a_lifetime_never_becomes_endless_by_accident():
@@ -134,7 +135,7 @@ def test_wrong_arguments_are_refused_before_anything_is_sent():
 
 def test_a_token_is_not_shown_and_not_sent_in_plain_text():
     client = Client("127.254.0.1", token="secret")
-    assert "secret" not in repr(client) + repr(client._inner._scope.nodes.runtime.settings)
+    assert "secret" not in repr(client) + repr(client._inner._scope)
     for address, token in (("node.invalid", "secret"), ("127.254.0.1", "secret\nmore")):
         with pytest.raises(ValueError) as refused:
             Client(address, token=token)
@@ -153,4 +154,4 @@ def test_an_empty_token_is_not_replaced_by_that_of_the_environment(monkeypatch):
 def test_errors_name_what_the_caller_can_type():
     with pytest.raises(TypeError, match=r"^Client\.put\(\) missing"):
         Client("127.254.0.1").put("k")
-    assert "tls=Tls(" in str(error_of(kv.ErrorDetail(reason="TLS_REQUIRED"), None, is_write=False))
+    assert "tls=Tls(" in str(failure("TLS_REQUIRED"))

@@ -1,6 +1,7 @@
 """TLS, client certificates and tokens."""
 
 import asyncio
+import shutil
 
 import pytest
 
@@ -53,7 +54,7 @@ def test_the_data_type_is_checked_for_a_user_who_may_only_write(secure):
     secure.mks("user", "add", "web", "--role", "counting")
     settings = {"tls": Tls(secure.directory / "ca.crt"), "token": secure.mks("token", "create", "web")}
     with Client(secure.addresses, keyspace="hits", **settings, **PATIENT) as client:
-        with pytest.raises(errors.Invalid, match="Use counter"):
+        with pytest.raises(errors.Invalid, match="is a counter"):
             client.set("k").add("5")
 
 
@@ -80,3 +81,13 @@ def test_missing_and_wrong_credentials_are_told_apart(secure, tmp_path):
         with Client(secure.addresses, **settings, **PATIENT) as client, pytest.raises(kind) as failed:
             client.put("k", "v")
         assert not failed.value.may_have_happened
+
+
+def test_a_new_connection_reads_the_files_again(secure, tmp_path):
+    mks("cert", "init", tmp_path / "other", "--node", f"1={secure.nodes[0].host}")
+    files = shutil.copytree(tmp_path / "other/admin", tmp_path / "files")
+    with Client(secure.addresses, tls=Tls.from_directory(files), **PATIENT) as client:
+        with pytest.raises(errors.Unreachable):
+            client.get("absent")
+        shutil.copytree(secure.directory / "admin", files, dirs_exist_ok=True)
+        assert not client.get("absent")

@@ -1,26 +1,29 @@
 //! Chooses the nodes that a request asks first. Any node serves any request, so the choice affects only speed, and
 //! whether the retry of a plain write is recognized if its request id is no `UUIDv7`.
 
-use crate::client::{Client, Retry};
+use crate::client::Client;
+use crate::dispatch::Retry;
 use crate::error::{Change, Error};
 use crate::transport::budget::Retries;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::Link;
 use crate::transport::ranking::{Prefer, rank, rank_confirmed};
-use crate::transport::routes::Routes;
+use crate::transport::routes::{Routes, Stage};
 use crate::transport::speed::{Estimate, State};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::Key;
 use mks_proto::v1::kv_client::KvClient;
-use mks_proto::v1::session_operation::Operation;
 use std::future::ready;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Response, Status};
 
 /// TCP, TLS and a probe take three round trips.
 const HANDSHAKES_WAIT: Duration = Duration::from_secs(2);
+/// The longest time for which requests wait for the client's first look at the cluster.
+const ROUTES_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// What the choice of nodes depends on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,21 +41,6 @@ impl Needs<'_> {
         // Nodes forward a linearizable request to its first owner. Another process may repeat a caller's id.
         if self.is_linearizable || self.caller_id.is_some() { Prefer::First } else { Prefer::Near }
     }
-}
-
-/// An operation with the nodes that were chosen for it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan<'a> {
-    pub(crate) operation: &'a Operation,
-    pub(crate) deadline: Option<Duration>,
-    pub(crate) links: &'a [&'a Link],
-    pub(crate) retries: &'a Retries<'a>,
-    /// The request id, if the caller has chosen it.
-    pub(crate) caller_id: Option<&'a [u8]>,
-    /// Whether this is a write whose keyspace may be neither linearizable nor causal.
-    pub(crate) may_be_plain: bool,
-    /// Whether this is a write that may be sent again as a new one.
-    pub(crate) is_idempotent: bool,
 }
 
 impl Client {
@@ -76,12 +64,63 @@ impl Client {
         self.dispatch(retry, Change::Data, deadline, &links, |_, channel| ask(kv_client(channel))).await
     }
 
+    /// Sends a read to the best node, as one round of its call. If it is late, a second node gets it too.
+    pub(crate) async fn read_hedged<T, F>(
+        &self,
+        retries: &Retries<'_>,
+        key: Option<&Key>,
+        deadline: Option<Duration>,
+        ask: impl Fn(Channel) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let routes = self.routes();
+        let links = self.choose(routes.as_deref(), Needs { key, is_hedged: true, ..Needs::default() }).await;
+        let attempt = |_: &str, channel| ask(channel);
+        let attempts = pin!(self.dispatch_round(retries, Retry::Read, Change::Data, deadline, &links, attempt));
+        match links.first_chunk() {
+            Some(&pair @ [_, second]) => {
+                self.hedging.read(&self.budget, pair, attempts, || ask(second.channel.clone())).await
+            }
+            None => attempts.await,
+        }
+    }
+
+    /// Waits until the client knows its region, if it must. Fails if the client can't serve any request.
+    pub(crate) async fn await_routes(&self) -> Result<(), Error> {
+        self.check_open()?;
+        let Some(routes) = &self.routes else { return Ok(()) };
+        if routes.borrow().stage == Stage::Awaited {
+            let mut routes = routes.clone();
+            routes.borrow().usage.note();
+            let limit = self.timeout.map_or(ROUTES_WAIT_MAX, |timeout| ROUTES_WAIT_MAX.min(timeout / 4));
+            let _ = Box::pin(timeout(limit, routes.wait_for(|routes| routes.stage != Stage::Awaited))).await;
+        }
+        routes.borrow().home.check()
+    }
+
+    /// Makes the fastest node the one that gets the next call of the service `Admin`.
+    pub(crate) async fn turn_to_fastest(&self) {
+        let routes = self.routes();
+        let links = self.choose(routes.as_deref(), Needs::default()).await;
+        if let Some(best) = links.first().filter(|best| best.estimate(Instant::now()).state != State::Down) {
+            self.cached.set(&best.address, best.channel.clone());
+        }
+    }
+
     /// The nodes to ask first, the best one first. [`Self::dispatch`] finds further nodes, also if this list is empty.
     pub(crate) async fn choose<'a>(&'a self, routes: Option<&'a Routes>, needs: Needs<'_>) -> Vec<&'a Link> {
-        match routes {
-            Some(routes) => self.choose_members(routes, needs).await,
-            None if self.addresses().len() > 1 => Box::pin(self.choose_seeds(needs)).await,
-            None => Vec::new(),
+        let choice = async {
+            let members = if let Some(routes) = routes { self.choose_members(routes, needs).await } else { Vec::new() };
+            if members.is_empty() && (self.is_pipelined || self.addresses().len() > 1) {
+                return Box::pin(self.choose_seeds(routes, needs)).await;
+            }
+            members
+        };
+        match self.timeout {
+            Some(limit) => timeout(limit / 4, choice).await.unwrap_or_default(),
+            None => choice.await,
         }
     }
 
@@ -100,8 +139,9 @@ impl Client {
     }
 
     /// Leaves out the nodes that may have frozen. They must pass a health check before they get a request.
-    async fn choose_seeds(&self, needs: Needs<'_>) -> Vec<&Link> {
-        let links = self.seeds.links(self.addresses(), self.credentials());
+    async fn choose_seeds(&self, routes: Option<&Routes>, needs: Needs<'_>) -> Vec<&Link> {
+        let mut links = self.seeds.links(self.addresses(), &self.dialer, self.is_pipelined);
+        links.retain(|link| routes.is_none_or(|routes| routes.addresses.contains(&link.address)));
         let receiver = first_where(self.receiver(needs, &links).as_slice(), |node| node.state != State::Down).await;
         if let Some(until) = self.seeds.unranked_until() {
             // A caller's id may come from an earlier `mks` command, so the first address gets its full time.

@@ -1,32 +1,27 @@
-//! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
-//! safe.
+//! The client and its settings.
 
-use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
+use crate::definitions::Definitions;
+use crate::error::{CLOSED, Error, refusal};
 use crate::queues::Queues;
-use crate::transport::budget::{Retries, RetryBudget, Strain};
+use crate::session::{Session, Turn};
+use crate::transport::budget::{Retries, RetryBudget};
 use crate::transport::clock::ClusterClock;
-use crate::transport::connect::{
-    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
-};
-use crate::transport::credentials::{Channel, Credentials};
+use crate::transport::connect::{CachedConnection, addresses};
+use crate::transport::credentials::Credentials;
+use crate::transport::dial::Dialer;
 use crate::transport::hedge::Hedging;
-use crate::transport::link::Link;
 use crate::transport::region::ALL_REGIONS;
-use crate::transport::routes::Routes;
+use crate::transport::routes::{Routes, Stage};
 use crate::transport::seeds::Seeds;
 use crate::transport::sent_ids::SentIds;
 use bytes::Bytes;
-use mks_proto::NEW_SESSION;
-use mks_proto::v1::access_client::AccessClient;
-use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::backup_client::BackupClient;
-use mks_proto::v1::{ErrorDetail, MemberStatus, MembersRequest, StatusRequest, StatusResponse, WriteOptions};
+use mks_proto::v1::WriteOptions;
 use parking_lot::RwLock;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard, watch};
-use tonic::{Code, Response, Status};
+use tokio::sync::watch;
+use tonic::Code;
 
 /// How long the client waits beyond the request's deadline. The node's own error is more informative than a local
 /// timeout.
@@ -34,20 +29,10 @@ const DEADLINE_SLACK: Duration = Duration::from_secs(2);
 /// The client's timeout for a request without a deadline. It is a few seconds above a node's usual maximum deadline of
 /// one minute, which can be configured up to an hour.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(67);
-/// The deadline for reads of the `Admin` and `Access` services, which nodes answer quickly.
-pub(crate) const ADMIN_READ_DEADLINE: Duration = Duration::from_secs(20);
-
-/// What the client does if the connection breaks or times out after a request was sent.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Retry {
-    /// Retry on the next node, because the request changes nothing.
-    Read,
-    /// Return the error, because the change may have happened.
-    Write,
-    /// Retry on the next node, because nodes deduplicate the request by its id. If no other node answers, the error
-    /// reports that the change may have happened.
-    Once,
-}
+/// The part of an attempt's timeout that is left for the node's own error to arrive: a fifth, up to this time.
+const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(500);
+/// Owners remember a request id for ten minutes. A later retry could count twice, so a call gives up well before.
+const TIMEOUT_MAX: Duration = Duration::from_mins(5);
 
 /// A client of one node, or of several nodes of a cluster.
 ///
@@ -57,8 +42,14 @@ pub enum Retry {
 #[derive(Clone, Debug)]
 pub struct Client {
     addresses: Vec<String>,
-    credentials: Arc<Credentials>,
+    pub(crate) dialer: Arc<Dialer>,
     pub(crate) deadline_ms: Option<u64>,
+    /// How long the client waits for a node beyond the deadline.
+    slack: Duration,
+    /// The time for one call with all its retries.
+    pub(crate) timeout: Option<Duration>,
+    /// Whether small requests to the seeds share a stream.
+    pub(crate) is_pipelined: bool,
     /// Whether the caller has declared that a repeated write is harmless.
     pub(crate) is_idempotent: bool,
     pub(crate) clock: Arc<ClusterClock>,
@@ -76,15 +67,13 @@ pub struct Client {
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
-    /// The keyspaces whose data type was checked for [`Client::add_and_get`].
-    pub(crate) counter_keyspaces: Arc<RwLock<HashSet<String>>>,
+    pub(crate) definitions: Arc<Definitions>,
     pub(crate) queues: Arc<Queues>,
     /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
     pub(crate) leases: watch::Sender<()>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
-    /// The session token. A request holds the lock until its response arrives.
-    pub(crate) session: Option<Arc<Mutex<Bytes>>>,
+    pub(crate) session: Option<Arc<Session>>,
 }
 
 impl Client {
@@ -97,8 +86,11 @@ impl Client {
     pub fn new<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
         Ok(Self {
             addresses: addresses(nodes)?,
-            credentials: Arc::default(),
+            dialer: Dialer::new(Credentials::default()),
             deadline_ms: None,
+            slack: DEADLINE_SLACK,
+            timeout: None,
+            is_pipelined: false,
             is_idempotent: false,
             clock: Arc::default(),
             cached: Arc::default(),
@@ -110,7 +102,7 @@ impl Client {
             fallback_region: String::new(),
             regions_of_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
-            counter_keyspaces: Arc::default(),
+            definitions: Arc::default(),
             queues: Arc::default(),
             leases: watch::Sender::new(()),
             routes: None,
@@ -122,7 +114,7 @@ impl Client {
     /// routes by the ring only after [`Self::discover`].
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
-        Self { credentials: Arc::new(credentials), cached: Arc::default(), seeds: Arc::default(), routes: None, ..self }
+        Self { dialer: Dialer::new(credentials), cached: Arc::default(), seeds: Arc::default(), routes: None, ..self }
     }
 
     /// Returns a client that stays in this region, instead of that of its first address that answers. It routes by the
@@ -152,7 +144,8 @@ impl Client {
     /// route by the ring has only the region of [`Self::with_region`].
     #[must_use]
     pub fn region(&self) -> Option<String> {
-        let learned = self.routes.as_ref().map(|routes| routes.borrow().home.name.clone());
+        let routes = self.routes.as_ref().map(watch::Receiver::borrow).filter(|routes| routes.stage == Stage::Known);
+        let learned = routes.map(|routes| routes.home.name.clone());
         Some(learned.unwrap_or_else(|| self.configured_region.clone())).filter(|name| !name.is_empty())
     }
 
@@ -181,8 +174,11 @@ impl Client {
         options.region = region;
     }
 
-    /// Adds the client's region to the error of a request that no node has served.
+    /// Adds to the error of a request that no node has served that the client is closed, or its region.
     pub(crate) fn explain(&self, error: Error) -> Error {
+        if let (Error::Unreachable(_), Err(closed)) = (&error, self.check_open()) {
+            return closed;
+        }
         match self.routes() {
             Some(routes) => routes.home.explain(error),
             None => error,
@@ -192,7 +188,7 @@ impl Client {
     /// The client's TLS settings and token.
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
-        &self.credentials
+        &self.dialer.credentials
     }
 
     /// Creates a client of other addresses, with the same credentials.
@@ -200,7 +196,7 @@ impl Client {
     /// # Errors
     /// When no address is given, or an address is invalid.
     pub fn at<T: AsRef<str>>(&self, nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
-        Ok(Self { credentials: Arc::clone(&self.credentials), ..Self::new(nodes)? })
+        Ok(Self { dialer: Arc::clone(&self.dialer), ..Self::new(nodes)? })
     }
 
     /// Sets the default deadline of reads and writes: the node answers within it, or returns an error. Without a
@@ -209,6 +205,67 @@ impl Client {
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline_ms = Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         self
+    }
+
+    /// Gives one node this time to answer a read or a write. It replaces the default deadline by a slightly shorter one.
+    #[must_use]
+    pub fn with_attempt_timeout(self, timeout: Duration) -> Self {
+        let slack = ANSWER_MARGIN_MAX.min(timeout / 5);
+        Self { slack, ..self.with_deadline((timeout - slack).max(Duration::from_millis(1))) }
+    }
+
+    /// Lets each call retry, with pauses, until this time has passed, and five minutes at most. It then outlasts an
+    /// outage of all nodes, a rate limit or a restore. Without a timeout, a call asks each node once, unless that is
+    /// busy.
+    ///
+    /// A client that has never had an answer still fails at once if all addresses refuse it.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout.min(TIMEOUT_MAX)), ..self }
+    }
+
+    /// Lets small requests share a stream to each address, which costs much less CPU than a call for each. A client that
+    /// routes by the ring does that anyway.
+    #[must_use]
+    pub fn pipelined(self) -> Self {
+        Self { is_pipelined: true, seeds: Arc::default(), ..self }
+    }
+
+    /// Closes the connections of this client and its clones. Later calls fail with the reason `CLOSED`, and so do running
+    /// ones, unless they [may have happened](Error::may_have_happened). Locks are no longer renewed.
+    pub fn close(&self) {
+        self.dialer.close();
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), Error> {
+        if self.dialer.is_closed() {
+            return Err(refusal(Code::Cancelled, CLOSED, "the client is closed; create a new one").into());
+        }
+        Ok(())
+    }
+
+    /// How long the client waits for one node to answer a request with this deadline.
+    pub(crate) fn wait_for(&self, deadline: Option<Duration>) -> Duration {
+        deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline.saturating_add(self.slack))
+    }
+
+    /// How long a request with this deadline waits behind others of this client.
+    pub(crate) fn queue_wait_for(&self, deadline: Option<Duration>) -> Duration {
+        self.timeout.unwrap_or_else(|| self.wait_for(deadline))
+    }
+
+    /// Begins a call. Without a timeout, it retries after `BUSY` for the time `patience`.
+    pub(crate) fn begin_call(&self, patience: Option<Duration>) -> Retries<'_> {
+        self.budget.begin_call(patience).with_timeout(self.timeout)
+    }
+
+    /// Waits until a call that has failed with `error` may ask all nodes again. Returns false if it may not.
+    pub(crate) async fn wait_for_next_round(&self, retries: &Retries<'_>, error: &Error) -> bool {
+        // The likely cause is a wrong address or certificate.
+        let is_misconfigured = !self.cached.was_ever_set()
+            && matches!(error, Error::Unreachable(tries) if !tries.iter().any(|attempt| attempt.has_found_node()));
+        let may_help = !is_misconfigured && !error.is_unsupported() && !self.dialer.is_closed();
+        may_help && retries.wait_for_next_round(error).await && !self.dialer.is_closed()
     }
 
     /// Returns a clone for puts, deletes, touches and batches whose repetition is harmless. If a retry can't tell
@@ -235,22 +292,37 @@ impl Client {
     /// a new session. Requests of one session run one after the other.
     #[must_use]
     pub fn session(&self, token: Option<Bytes>) -> Self {
-        let token = token.filter(|token| !token.is_empty()).unwrap_or(Bytes::from_static(NEW_SESSION));
-        Self { session: Some(Arc::new(Mutex::new(token))), ..self.clone() }
+        Self { session: Some(Arc::new(Session::new(token))), ..self.clone() }
     }
 
-    /// The token with which another client can continue this session. `None`: this client has no session.
+    /// The token with which another client can continue this session, after its running request. `None`: this client has
+    /// no session.
     pub async fn session_token(&self) -> Option<Bytes> {
-        Some(self.lock_session().await?.clone())
+        Some(self.session_turn().await?.token())
     }
 
-    /// Waits for the session's running request, and returns its token. `None`: this client has no session.
-    pub(crate) async fn lock_session(&self) -> Option<MutexGuard<'_, Bytes>> {
-        Some(self.session.as_ref()?.lock().await)
+    /// Like [`Self::session_token`], but covers only the requests that have ended.
+    #[must_use]
+    pub fn latest_session_token(&self) -> Option<Bytes> {
+        Some(self.session.as_ref()?.token())
     }
 
+    /// Waits for the session's running request. `None`: this client has no session.
+    pub(crate) async fn session_turn(&self) -> Option<Turn<'_>> {
+        Some(self.session.as_ref()?.turn().await)
+    }
+
+    /// The routes for a request. `None` if the client knows none.
     pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
-        self.routes.as_ref().map(|routes| Arc::clone(&routes.borrow()))
+        let routes = self.routes.as_ref()?.borrow();
+        routes.usage.note();
+        (routes.stage == Stage::Known).then(|| Arc::clone(&routes))
+    }
+
+    /// The address of the node that has answered last. `None` before the first answer, and after a failure.
+    #[must_use]
+    pub fn last_address(&self) -> Option<String> {
+        self.cached.address()
     }
 
     /// The node addresses that this client was created with, as `HOST:PORT`.
@@ -258,211 +330,4 @@ impl Client {
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
-
-    /// Returns the status of one node and its view of the cluster's health.
-    ///
-    /// # Errors
-    /// When no node answers.
-    pub async fn status(&self) -> Result<StatusResponse, Error> {
-        self.admin(Retry::Read, |mut admin| async move { admin.status(StatusRequest {}).await }).await
-    }
-
-    /// The members of the cluster by their ids, as one node sees them.
-    ///
-    /// # Errors
-    /// When no node answers.
-    pub async fn members(&self) -> Result<Vec<MemberStatus>, Error> {
-        let ask = |mut admin: AdminClient<Channel>| async move { admin.members(MembersRequest {}).await };
-        Ok(self.admin(Retry::Read, ask).await?.members)
-    }
-
-    /// Sends any request to the service `Admin` of the first node that can serve it.
-    ///
-    /// # Errors
-    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
-    pub async fn admin<T, F>(&self, retry: Retry, ask: impl Fn(AdminClient<Channel>) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.admin_within(retry, (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE), ask).await
-    }
-
-    /// Sends a request to the service `Admin`, and gives each node `deadline` to answer. `None` is about a minute.
-    ///
-    /// # Errors
-    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
-    pub async fn admin_within<T, F>(
-        &self,
-        retry: Retry,
-        deadline: Option<Duration>,
-        ask: impl Fn(AdminClient<Channel>) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let admin = |channel: Channel| AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, Change::Configuration, deadline, &[], |_, channel| ask(admin(channel))).await
-    }
-
-    /// Sends any request to the service `Access` of the first node that can serve it.
-    ///
-    /// # Errors
-    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
-    pub async fn access<T, F>(&self, retry: Retry, ask: impl Fn(AccessClient<Channel>) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let deadline = (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE);
-        let access = |channel: Channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, Change::Configuration, deadline, &[], |_, channel| ask(access(channel))).await
-    }
-
-    /// Sends any request to the service `Backup` of the first node that can serve it. Each node has about a minute to
-    /// answer.
-    ///
-    /// # Errors
-    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
-    pub async fn backup<T, F>(&self, retry: Retry, ask: impl Fn(BackupClient<Channel>) -> F) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let backup = |channel: Channel| BackupClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, Change::Configuration, None, &[], |_, channel| ask(backup(channel))).await
-    }
-
-    /// Sends a request with failover: to `links` first, then to the node that answered last, then to all other
-    /// addresses. It asks each node at most once, so callers decide whether to try again later.
-    pub(crate) async fn dispatch<T, F>(
-        &self,
-        retry: Retry,
-        change: Change,
-        deadline: Option<Duration>,
-        links: &[&Link],
-        ask: impl Fn(&str, Channel) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.dispatch_round(&self.budget.begin_call(deadline), retry, change, deadline, links, ask).await
-    }
-
-    /// Like [`Self::dispatch`], as one round of the call that `retries` belongs to.
-    pub(crate) async fn dispatch_round<T, F>(
-        &self,
-        retries: &Retries<'_>,
-        retry: Retry,
-        change: Change,
-        deadline: Option<Duration>,
-        links: &[&Link],
-        ask: impl Fn(&str, Channel) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let waited = timeout_of(deadline);
-        let routes = self.routes();
-        let cached = self.cached.get();
-        let open = links.iter().map(|link| (link.address.as_str(), &link.channel));
-        let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
-        let mut search = NodeSearch::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
-        let mut ambiguous = None;
-        while let Some((address, channel)) = search.next(&self.credentials).await {
-            let status = match tokio::time::timeout(waited, ask(address, channel.clone())).await {
-                Ok(Ok(response)) => {
-                    self.cached.set(address, channel);
-                    if change == Change::Configuration && retry != Retry::Read {
-                        self.seeds.note_change();
-                    }
-                    return Ok(response.into_inner());
-                }
-                Ok(Err(status)) => Some(status),
-                Err(_) => None,
-            };
-            self.cached.clear();
-            if let Some(status) = &status {
-                if let Some(attempt) = failover_attempt(address, status) {
-                    search.tries.push(attempt);
-                    let strain = Strain::of_status(status);
-                    self.budget.note(strain);
-                    if let Some(strain) = strain
-                        && search.has_more()
-                        && !retries.wait_after(strain).await
-                    {
-                        break;
-                    }
-                    continue;
-                }
-                if !is_connection_lost(status) {
-                    self.cached.set(address, channel);
-                    let refused = Error::from(status.clone());
-                    // An earlier attempt may have applied the change, even if this node rejected it. Then report the
-                    // earlier error.
-                    return Err(if refused.may_have_happened() { refused } else { ambiguous.unwrap_or(refused) });
-                }
-            }
-            let (attempt, error) = unanswered(address, status.as_ref(), waited, change);
-            match retry {
-                Retry::Read => {}
-                Retry::Write => return Err(error),
-                Retry::Once => ambiguous = Some(error),
-            }
-            search.tries.push(attempt);
-        }
-        Err(ambiguous.unwrap_or_else(|| self.explain(no_node(search.tries))))
-    }
 }
-
-/// How long the client waits for one node to answer a request with this deadline.
-pub(crate) fn timeout_of(deadline: Option<Duration>) -> Duration {
-    deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline + DEADLINE_SLACK)
-}
-
-/// Describes a request that was sent and got no answer. `broken` is the error of the connection, or `None` if the node
-/// was silent for the time `waited`.
-pub(crate) fn unanswered(address: &str, broken: Option<&Status>, waited: Duration, change: Change) -> (Attempt, Error) {
-    let address = address.to_owned();
-    let (reason, error) = match broken.map(|status| root_cause(status)) {
-        Some(reason) => (reason.clone(), Error::Lost { address: address.clone(), reason, change }),
-        None => {
-            let reason = format!("{TIMEOUT_PREFIX} {} ms", waited.as_millis());
-            (reason, Error::Silent { address: address.clone(), waited, change })
-        }
-    };
-    (Attempt { address, reason, detail: None }, error)
-}
-
-/// Returns the failed attempt if `status` proves that the node did nothing, so that failover is safe.
-pub(crate) fn failover_attempt(address: &str, status: &Status) -> Option<Attempt> {
-    let address = address.to_owned();
-    let detail = detail_of(status);
-    if allows_failover(&detail) {
-        return Some(Attempt { address, reason: detail.message.clone(), detail: Some(Box::new(detail)) });
-    }
-    if is_another_port(status) {
-        return Some(Attempt { address, reason: another_port(status), detail: None });
-    }
-    is_unsent(status).then(|| Attempt { address, reason: root_cause(status), detail: None })
-}
-
-/// The error when no node served a request. If a node reported `NO_LEADER`, that is returned, as the likely cause is a
-/// missing majority.
-pub(crate) fn no_node(mut tries: Vec<Attempt>) -> Error {
-    let is_leaderless = |detail: &mut Box<ErrorDetail>| detail.reason == NO_LEADER;
-    let leaderless = tries.iter_mut().rev().find_map(|attempt| attempt.detail.take_if(is_leaderless));
-    leaderless.map_or(Error::Unreachable(tries), Error::Refused)
-}
-
-/// Whether the server speaks gRPC but does not implement the call, as on a node's peer port. The request had no effect.
-fn is_another_port(status: &Status) -> bool {
-    mks_proto::detail_of(status).is_none() && status.code() == Code::Unimplemented
-}
-
-fn another_port(status: &Status) -> String {
-    match status.message() {
-        "" => "this port does not know the call; it may be a peer port, or its node may need an upgrade".to_owned(),
-        message => message.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -1,18 +1,17 @@
 //! Cluster discovery: polls the members and the ring, and keeps a connection to each member.
 
-use crate::choice::Needs;
-use crate::client::{Client, Retry};
+use crate::client::Client;
+use crate::dispatch::Retry;
 use crate::error::Error;
-use crate::transport::connect::connect;
+use crate::message::request_id::random;
 use crate::transport::link::Link;
-use crate::transport::pipeline::Pipeline;
 use crate::transport::region::{Survey, is_unknown_region};
-use crate::transport::routes::{KeyspaceKind, Placement, Routes};
+use crate::transport::routes::{KeyspaceKind, Placement, Routes, Stage};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceResponse, MemberStatus, RingRequest, RingResponse, StatusRequest};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often the client refreshes the members and the ring, and opens missing connections.
+/// How often a client in use refreshes the members and the ring, and opens missing connections.
 const REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// The shortest time between two refreshes. A request in a keyspace that the client does not know asks for one early.
 const REFRESH_GAP: Duration = Duration::from_millis(100);
@@ -28,6 +27,9 @@ const REFRESH_GAP: Duration = Duration::from_millis(100);
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A refresh that takes longer starts again, because its node may have frozen.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a first look at the cluster that has failed, and after one that a proxy has denied.
+const FAILED_PAUSE: Duration = Duration::from_millis(500);
+const DENIED_PAUSE: Duration = Duration::from_mins(5);
 
 impl Client {
     /// Connects to the cluster of these nodes, `HOST:PORT` each. The client sends requests to the owners of their keys,
@@ -49,29 +51,49 @@ impl Client {
     /// When no node answers or accepts the credentials, or the cluster is still forming. Also when the cluster has
     /// regions, but not that of [`Self::with_region`].
     pub async fn discover(self) -> Result<Self, Error> {
-        let mut client = self;
-        client.turn_to_fastest().await;
-        // The members get links of their own, so those of the seeds may close.
-        client.seeds = Arc::default();
-        let cluster = client.status().await?.cluster;
-        let discovery = Discovery { cluster, seeds: client.clone(), asked_abroad: AtomicUsize::new(0) };
-        let before = Routes::default();
-        let Fetched { mut routes, members } = discovery.locate(describe(&client, &before).await?, &before).await;
+        let client = self.pipelined();
+        let (discovery, Fetched { mut routes, members }) = Discovery::begin(&client, &Routes::default()).await?;
         routes.home.check()?;
         for (node, link) in join_all(members.into_iter().map(|member| discovery.link(member))).await {
             if let Some(link) = link {
                 routes.add(node, link);
             }
         }
+        Ok(client.following(routes, |sender| async move { discovery.follow(&sender, Vec::new()).await }))
+    }
+
+    /// Like [`Self::discover`], but sends nothing before the first request, and never fails. While the cluster can't be
+    /// reached, or a proxy denies the service `Admin`, requests go to the client's addresses.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    #[must_use]
+    pub fn discover_on_use(self) -> Self {
+        let client = self.pipelined();
+        let may_be_abroad = client.addresses().len() > 1 || !client.configured_region.is_empty();
+        let stage = if may_be_abroad { Stage::Awaited } else { Stage::Unknown };
+        let routes = Routes { stage, rotation: random() as usize, ..Routes::default() };
+        let mut seeds = client.clone();
+        seeds.routes = None;
+        client.following(routes, |sender| Discovery::run_on_use(seeds, sender))
+    }
+
+    /// Lets a task keep the routes current, until the client is closed or its last clone is dropped.
+    fn following<F>(mut self, routes: Routes, follow: impl FnOnce(watch::Sender<Arc<Routes>>) -> F) -> Self
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
         let (sender, receiver) = watch::channel(Arc::new(routes));
+        let (follow, closed) = (follow(sender.clone()), self.dialer.closed());
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = discovery.follow(&sender) => {}
+                () = closed => {}
+                () = follow => {}
             }
         });
-        client.routes = Some(receiver);
-        Ok(client)
+        self.routes = Some(receiver);
+        self
     }
 
     /// Sends a request. If a node refuses the client's region as removed, waits for the next region and sends it again.
@@ -85,6 +107,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        self.await_routes().await?;
         let spare = if is_named { None } else { self.region().map(|region| (region, request.clone())) };
         let error = match send(request).await {
             Ok(answer) => return Ok(answer),
@@ -105,14 +128,6 @@ impl Client {
         let wait_max = self.deadline_ms.map_or(REFRESH_TIMEOUT, Duration::from_millis).min(REFRESH_TIMEOUT);
         let left = async move { routes.wait_for(|latest| latest.home.name != removed).await.is_ok() };
         timeout(wait_max, left).await.unwrap_or(false)
-    }
-
-    /// Makes the fastest node the one that gets the next call of the service `Admin`.
-    pub(crate) async fn turn_to_fastest(&self) {
-        let routes = self.routes();
-        if let Some(best) = self.choose(routes.as_deref(), Needs::default()).await.first() {
-            self.cached.set(&best.address, best.channel.clone());
-        }
     }
 }
 
@@ -142,11 +157,43 @@ struct Discovery {
 }
 
 impl Discovery {
+    /// Takes the first look at the cluster.
+    async fn begin(client: &Client, before: &Routes) -> Result<(Self, Fetched), Error> {
+        // The members get links of their own, so those with which this ranks the seeds may close.
+        let mut seeds = client.clone();
+        (seeds.routes, seeds.timeout, seeds.seeds) = (None, None, Arc::default());
+        seeds.turn_to_fastest().await;
+        seeds.seeds = Arc::default();
+        let cluster = seeds.status().await?.cluster;
+        let described = describe(&seeds, before).await?;
+        let discovery = Self { cluster, seeds, asked_abroad: AtomicUsize::new(0) };
+        let fetched = discovery.locate(described, before).await;
+        Ok((discovery, fetched))
+    }
+
+    /// Tries to look at the cluster while the client is in use. Once that has worked, keeps its routes current.
+    async fn run_on_use(client: Client, sender: watch::Sender<Arc<Routes>>) {
+        let before = Arc::clone(&sender.borrow());
+        let (discovery, Fetched { routes, members }) = loop {
+            before.usage.wait().await;
+            let pause = match timeout(REFRESH_TIMEOUT, Self::begin(&client, &before)).await {
+                Ok(Ok(begun)) => break begun,
+                Ok(Err(error)) if error.is_denied() => DENIED_PAUSE,
+                _ => FAILED_PAUSE,
+            };
+            sender.send_modify(|routes| Arc::make_mut(routes).stage = Stage::Unknown);
+            sleep(pause).await;
+        };
+        drop(client);
+        sender.send_replace(Arc::new(routes));
+        discovery.follow(&sender, members).await;
+    }
+
     /// Refreshes the routes, and connects to members meanwhile. So no refresh waits for a slow member.
-    async fn follow(&self, sender: &watch::Sender<Arc<Routes>>) {
+    async fn follow(&self, sender: &watch::Sender<Arc<Routes>>, unlinked: Vec<MemberStatus>) {
         let mut refresh = pin!(self.refresh(sender));
-        let mut links = FuturesUnordered::new();
-        let mut connecting = HashSet::new();
+        let mut connecting: HashSet<_> = unlinked.iter().map(|member| member.node).collect();
+        let mut links: FuturesUnordered<_> = unlinked.into_iter().map(|member| self.link(member)).collect();
         loop {
             tokio::select! {
                 unlinked = &mut refresh => {
@@ -169,9 +216,10 @@ impl Discovery {
         let latest = || Arc::clone(&sender.borrow());
         sleep(REFRESH_GAP).await;
         let _ = timeout(REFRESH_PERIOD.saturating_sub(REFRESH_GAP), latest().outdated.notified()).await;
+        latest().usage.wait().await;
         let mut client = self.seeds.clone();
-        // Use the discovered nodes too, because all seed nodes may have left the cluster.
-        client.routes = Some(watch::channel(latest()).1);
+        // Use the discovered nodes too, because all seed nodes may have left the cluster. That is no use of the client.
+        client.routes = Some(watch::channel(Arc::new(Routes { usage: Arc::default(), ..Routes::clone(&latest()) })).1);
         // The user's requests must not lead the refresh to a slow node.
         client.cached = Arc::default();
         client.turn_to_fastest().await;
@@ -216,8 +264,9 @@ impl Discovery {
         let is_majority = 2 * members.iter().filter(|member| member.alive).count() > members.len();
         members.retain(|member| member.alive || !is_majority);
         let keyspaces = keyspaces.into_iter().filter_map(placement).collect();
-        let (addresses, outdated) = (home.seeds.clone(), Arc::clone(&before.outdated));
-        Fetched { routes: Routes { addresses, home, ring, keyspaces, outdated, ..Routes::default() }, members }
+        let (addresses, links) = (home.seeds.clone(), HashMap::new());
+        let routes = Routes { stage: Stage::Known, addresses, home, ring, keyspaces, links, ..before.clone() };
+        Fetched { routes, members }
     }
 
     /// The member that answers at an address.
@@ -229,23 +278,22 @@ impl Discovery {
 
     /// Connects to a member. Returns its id, and its link if it has answered in time.
     async fn link(&self, member: MemberStatus) -> (u64, Option<Link>) {
-        let address = member.client_address;
         let open = async {
-            let channel = connect(&address, self.seeds.credentials()).await.ok()?;
+            let link = Link::new(&member.client_address, &self.seeds.dialer, true)?;
             // Behind a tunnel or NAT, the advertised address may lead to a node of another cluster.
-            let status = AdminClient::new(channel.clone()).status(StatusRequest {}).await.ok()?.into_inner();
+            let status = AdminClient::new(link.channel.clone()).status(StatusRequest {}).await.ok()?.into_inner();
             if status.cluster != self.cluster || status.node != member.node || !status.ready {
                 return None;
             }
-            let pipeline = Pipeline::open(channel.clone()).await.ok()?;
-            Some(Link::new(address, channel, Some(pipeline)))
+            link.pipeline.as_ref()?.open().await;
+            Some(link)
         };
         (member.node, timeout(LINK_TIMEOUT, open).await.ok().flatten())
     }
 }
 
 async fn describe(client: &Client, before: &Routes) -> Result<Description, Error> {
-    let keyspaces = client.list_keyspaces().await?;
+    let keyspaces = client.list_keyspaces_of_last_node().await?;
     let ring = if keyspaces.iter().any(|keyspace| keyspace.epoch == before.ring.epoch) && before.ring.change.is_none() {
         before.ring.clone()
     } else {

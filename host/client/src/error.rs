@@ -1,6 +1,7 @@
 //! Client errors, and their classification: whether a retry can succeed, and whether a change may have happened.
 
-use mks_proto::v1::{ErrorDetail, Version};
+use bytes::Bytes;
+use mks_proto::v1::{ErrorCause, ErrorDetail, Version};
 use std::fmt;
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -17,6 +18,10 @@ pub(crate) const NOT_UPGRADED: &str = "NOT_UPGRADED";
 pub(crate) const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 /// The error reason of a release that found its lock lost. The client creates this error, not a node.
 pub(crate) const LOCK_LOST: &str = "LOCK_LOST";
+/// The error reason of a call of a client that was closed. The client creates this error, not a node.
+pub(crate) const CLOSED: &str = "CLOSED";
+/// Prefix of [`Attempt::reason`] if the server does not implement the call.
+pub(crate) const UNSUPPORTED_PREFIX: &str = "this port does not know the call";
 /// Prefix of [`Attempt::reason`] if the request was sent and timed out.
 pub(crate) const TIMEOUT_PREFIX: &str = "no answer within";
 
@@ -37,10 +42,20 @@ impl Attempt {
     pub fn has_found_node(&self) -> bool {
         self.detail.is_some() || self.reason.starts_with(TIMEOUT_PREFIX)
     }
+
+    /// Logs this attempt at the level `debug`, and returns it.
+    pub(crate) fn logged(self) -> Self {
+        log_failure(&self.address, &self.reason);
+        self
+    }
+}
+
+pub(crate) fn log_failure(address: &str, reason: &dyn fmt::Display) {
+    log::debug!(target: "mks_client", "an attempt through {address} failed: {reason}");
 }
 
 /// Why a request failed.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// A node address is missing or invalid.
     #[error("{0}")]
@@ -60,6 +75,8 @@ pub enum Error {
         reason: String,
         /// What the request may have changed.
         change: Change,
+        /// Empty if the request had none.
+        request_id: Bytes,
     },
     /// A change was sent to a node, and the node did not answer within the deadline.
     #[error("{address} did not answer within {ms} ms; {}", .change.outcome(), ms = .waited.as_millis())]
@@ -70,6 +87,8 @@ pub enum Error {
         waited: Duration,
         /// What the request may have changed.
         change: Change,
+        /// Empty if the request had none.
+        request_id: Bytes,
     },
 }
 
@@ -93,6 +112,44 @@ impl Error {
             Self::Refused(detail) if detail.reason == "RESTORING" => true,
             Self::Refused(detail) => allows_failover(detail) || is_unfinished(detail) || self.is_rate_limited(),
         }
+    }
+
+    /// The request id of a write that [may have happened](Self::may_have_happened). Send the write again with this id
+    /// and with `retried`, and it takes effect at most once.
+    #[must_use]
+    pub fn request_id(&self) -> Option<&Bytes> {
+        match self {
+            Self::Refused(detail) => Some(&detail.request_id),
+            Self::Lost { request_id, .. } | Self::Silent { request_id, .. } => Some(request_id),
+            Self::Address(_) | Self::Unreachable(_) => None,
+        }
+        .filter(|id| !id.is_empty())
+    }
+
+    pub(crate) fn with_request_id(mut self, id: &[u8]) -> Self {
+        match &mut self {
+            Self::Refused(detail) if may_have_happened(detail) => detail.request_id = Bytes::copy_from_slice(id),
+            Self::Lost { request_id, .. } | Self::Silent { request_id, .. } => *request_id = Bytes::copy_from_slice(id),
+            _ => {}
+        }
+        self
+    }
+
+    /// Whether no address serves this call: the nodes run an earlier release, or the ports are not their client ports.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        match self {
+            Self::Refused(detail) => detail.cause() == ErrorCause::UnknownCall,
+            Self::Unreachable(tries) => {
+                !tries.is_empty() && tries.iter().all(|attempt| attempt.reason.starts_with(UNSUPPORTED_PREFIX))
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether a node or a proxy does not offer the call to this client.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.is_unsupported() || self.code() == Some(Code::PermissionDenied)
     }
 
     /// Whether the user is above a rate limit. Nothing was done, and the request will succeed after a pause.
@@ -147,6 +204,12 @@ impl Error {
 impl From<Status> for Error {
     fn from(status: Status) -> Self {
         Self::Refused(Box::new(detail_of(&status)))
+    }
+}
+
+impl From<ErrorDetail> for Error {
+    fn from(detail: ErrorDetail) -> Self {
+        Self::Refused(Box::new(detail))
     }
 }
 

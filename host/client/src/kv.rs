@@ -1,43 +1,29 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
-use crate::choice::{Needs, Plan};
-use crate::client::{Client, Retry, timeout_of};
+mod overruled;
+mod call;
+mod many;
+mod counter;
+
+use crate::choice::Needs;
+use crate::client::Client;
+use crate::dispatch::Retry;
 use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
-use crate::transport::budget::{DEFAULT_PATIENCE, Retries};
 use crate::transport::connect::kv_client;
-use crate::transport::credentials::Channel;
-use crate::transport::link::{link_to, send_over};
-use crate::transport::operation::{
-    fill_options, has_condition, keys_of, mismatch, names_region, read_options, write_options,
-};
-use crate::transport::overruled;
-use crate::transport::routes::{KeyspaceKind, Routes};
-use bytes::Bytes;
+use crate::transport::operation::mismatch;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, ApplyResponse, BatchIfRequest,
     BatchRequest, BatchResponse, Condition, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
-    GetManyRequest, GetRequest, GetResponse, GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest,
-    PutStateRequest, RangeRequest, RangeResponse, TouchRequest, ViewRequest, ViewResponse, WriteResponse,
+    GetRequest, GetResponse, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest,
+    RangeResponse, TouchRequest, ViewRequest, ViewResponse, WriteResponse,
 };
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tonic::Code;
-
-/// What all rounds of a read or a write have in common.
-#[derive(Clone, Copy, Debug)]
-struct Call<'a> {
-    retry: Retry,
-    deadline: Option<Duration>,
-    kind: Option<KeyspaceKind>,
-    /// The request id, if the caller has chosen it.
-    caller_id: Option<&'a [u8]>,
-    retries: &'a Retries<'a>,
-}
 
 impl Client {
     /// Stores a value.
@@ -110,12 +96,12 @@ impl Client {
     }
 
     async fn delete_range_in_region(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        let mut session = self.lock_session().await;
+        let session = self.session_turn().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
         self.name_region(&mut options.region);
-        if let Some(token) = &session {
-            options.session = Bytes::clone(token);
+        if let Some(session) = &session {
+            options.session = session.token();
         }
         // The deadline applies once to the listing, and once to the deletes.
         let deadline = options.deadline_ms.map(|ms| Duration::from_millis(ms.saturating_mul(2)));
@@ -126,10 +112,8 @@ impl Client {
         let routes = self.routes();
         let links = self.choose(routes.as_deref(), Needs::default()).await;
         let page = self.dispatch(Retry::Write, Change::Data, deadline, &links, ask).await?;
-        if !page.session.is_empty()
-            && let Some(token) = &mut session
-        {
-            **token = Bytes::copy_from_slice(&page.session);
+        if let Some(session) = &session {
+            session.keep(&page.session);
         }
         overruled::check_page(page, request.next)
     }
@@ -161,53 +145,8 @@ impl Client {
         self.get(request).await.map(Siblings::from)
     }
 
-    /// Reads up to 1,000 keys, and returns one result for each key. Some can fail while others are read. If the values
-    /// do not fit into one response, the client makes several calls.
-    ///
-    /// # Errors
-    /// When a key is invalid, or no node answered.
-    pub async fn get_many(&self, request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
-        let is_named = request.options.as_ref().is_some_and(|options| !options.region.is_empty());
-        self.follow_region(is_named, request, |request| self.get_many_in_region(request)).await
-    }
-
-    async fn get_many_in_region(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
-        let mut session = self.lock_session().await;
-        let options = request.options.get_or_insert_default();
-        options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
-        self.name_region(&mut options.region);
-        let deadline = options.deadline_ms.map(Duration::from_millis);
-        let mut results = Vec::new();
-        while !request.keys.is_empty() {
-            if let Some(token) = &session {
-                request.options.get_or_insert_default().session = Bytes::clone(token);
-            }
-            let ask = |_: &str, channel: Channel| {
-                let request = request.clone();
-                async move { kv_client(channel).get_many(request).await }
-            };
-            let retries = self.budget.begin_call(deadline);
-            let routes = self.routes();
-            let got = loop {
-                let links = self.choose(routes.as_deref(), Needs::default()).await;
-                match self.dispatch_round(&retries, Retry::Read, Change::Data, deadline, &links, ask).await {
-                    Err(error) if retries.wait_for_next_round(&error).await => {}
-                    result => break result?,
-                }
-            };
-            if !(1..=request.keys.len()).contains(&got.results.len()) {
-                return Err(mismatch().into());
-            }
-            if let Some(token) = &mut session {
-                **token = Bytes::copy_from_slice(&got.session);
-            }
-            request.keys.drain(..got.results.len());
-            results.extend(got.results);
-        }
-        Ok(results)
-    }
-
-    /// Puts and deletes several keys. Each item has a result of its own: some can fail while others are written.
+    /// Puts and deletes several keys in one request. Each item has a result of its own: some can fail while others are
+    /// written. [`Self::write_many`] takes any number of items.
     ///
     /// # Errors
     /// When the batch as a whole fails. [`Error::may_have_happened`] shows whether items may still be stored.
@@ -332,7 +271,9 @@ impl Client {
         };
         let routes = self.routes();
         let links = self.choose(routes.as_deref(), Needs { caller_id: Some(&id), ..Needs::default() }).await;
-        self.dispatch(Retry::Once, Change::Data, deadline, &links, ask).await
+        self.dispatch(Retry::Once, Change::Data, deadline, &links, ask)
+            .await
+            .map_err(|error| error.with_request_id(&id))
     }
 
     /// Runs a read-only query of the value's data type. Returns `None` if the key is absent.
@@ -355,126 +296,6 @@ impl Client {
         match self.call(Retry::Read, Operation::Range(request)).await? {
             Answer::Ranged(page) => Ok(page),
             _ => Err(mismatch().into()),
-        }
-    }
-
-    async fn call(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
-        self.follow_region(names_region(&mut operation), operation, |operation| self.call_in_region(retry, operation))
-            .await
-    }
-
-    async fn call_in_region(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
-        let mut session = self.lock_session().await;
-        let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
-        let routes = self.routes();
-        let kind = self.kind_of(&operation, routes.as_deref());
-        // The request id is made only after this wait. Nodes take an old id for that of a retry.
-        let may_be_linearizable = retry != Retry::Read && kind != Some(KeyspaceKind::Plain);
-        let keys = if may_be_linearizable { keys_of(&operation).collect() } else { Vec::new() };
-        let _places = self.queues.admit_write(keys, timeout_of(deadline)).await?;
-        let mut caller_id = None;
-        if let Some(options) = read_options(&mut operation) {
-            self.name_region(&mut options.region);
-        } else if let Some(options) = write_options(&mut operation) {
-            self.name_write_region(options);
-            caller_id = Some(options.request_id.clone()).filter(|id| !id.is_empty());
-        }
-        // Only the client's own request ids are renewed between rounds, and nodes refuse one that is too old.
-        let patience = if caller_id.is_some() { deadline.map(|time| time.min(DEFAULT_PATIENCE)) } else { deadline };
-        let retries = self.budget.begin_call(patience);
-        let call = Call { retry, deadline, kind, caller_id: caller_id.as_deref(), retries: &retries };
-        let answer = loop {
-            match self.call_round(call, routes.as_deref(), &mut operation).await {
-                Err(error) if retries.wait_for_next_round(&error).await => {}
-                result => break result?,
-            }
-        };
-        self.clock.note_written(&answer);
-        if kind.is_none() {
-            self.learn_kinds(&operation, &answer);
-        }
-        if let Some(token) = &mut session
-            && let Answer::Written(WriteResponse { session, .. })
-            | Answer::Found(GetResponse { session, .. })
-            | Answer::Applied(ApplyResponse { session, .. })
-            | Answer::Viewed(ViewResponse { session, .. })
-            | Answer::Batch(BatchResponse { session, .. }) = &answer
-            && !session.is_empty()
-        {
-            **token = Bytes::copy_from_slice(session);
-        }
-        Ok(answer)
-    }
-
-    /// Ranks the nodes, and asks each of them at most once. No earlier round of the call has changed anything.
-    async fn call_round(
-        &self,
-        call: Call<'_>,
-        routes: Option<&Routes>,
-        operation: &mut Operation,
-    ) -> Result<Answer, Error> {
-        let Call { retry, deadline, kind, caller_id, retries } = call;
-        let needs = Needs {
-            key: keys_of(operation).next(),
-            caller_id,
-            is_linearizable: kind == Some(KeyspaceKind::Linearizable),
-            is_hedged: retry == Retry::Read,
-        };
-        let links = self.choose(routes, needs).await;
-        let resends = retry == Retry::Write || needs.is_linearizable;
-        if let Some(options) = write_options(operation).filter(|_| !resends && caller_id.is_none()) {
-            self.clock.stamp().put_into(options);
-        }
-        let plan = Plan {
-            operation,
-            deadline,
-            links: &links,
-            retries,
-            caller_id,
-            may_be_plain: retry == Retry::Write && kind != Some(KeyspaceKind::Linearizable),
-            is_idempotent: self.is_idempotent && retry == Retry::Write && !has_condition(operation),
-        };
-        let attempts = pin!(async {
-            match kind {
-                _ if retry == Retry::Write => self.call_write(plan).await,
-                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_resending(plan, None)).await,
-                Some(KeyspaceKind::Plain) => self.call_in_turn(retry, plan).await,
-                None => Box::pin(self.call_unknown(retry, plan)).await,
-            }
-        });
-        match links.first_chunk() {
-            Some(pair) if retry == Retry::Read => {
-                self.hedging.read(&self.budget, plan.operation, *pair, attempts).await
-            }
-            _ => attempts.await,
-        }
-    }
-
-    /// Sends a read or an operation of a data type to one node after the other.
-    async fn call_in_turn(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
-        let was_sent = AtomicBool::new(false);
-        let attempt = |address: &str, channel| {
-            let mut operation = plan.operation.clone();
-            if let Some(options) = write_options(&mut operation) {
-                options.retried |= was_sent.swap(true, Ordering::Relaxed);
-            }
-            self.sent_ids.record(plan.caller_id, address);
-            send_over(link_to(plan.links, address), operation, channel)
-        };
-        self.dispatch_round(plan.retries, retry, Change::Data, plan.deadline, plan.links, attempt).await
-    }
-
-    /// Like [`Self::call_in_turn`], for a keyspace that may be linearizable. Asks the cluster for that only if the
-    /// outcome of an operation is unknown, because a retry can then learn it.
-    async fn call_unknown(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
-        let error = match self.call_in_turn(retry, plan).await {
-            Err(error) if retry != Retry::Read && error.is_transient() && error.may_have_happened() => error,
-            result => return result,
-        };
-        if self.is_linearizable(plan.operation).await {
-            self.call_resending(plan, Some(error)).await
-        } else {
-            Err(error)
         }
     }
 }

@@ -66,23 +66,26 @@ mod error;
 mod transport;
 
 mod queues;
+mod session;
+mod definitions;
 mod client;
+mod dispatch;
 mod choice;
 mod keyspaces;
 mod discover;
-mod keyspace_kind;
 mod resend;
 mod kv;
-mod counter;
 mod update;
 mod lock;
 mod streams;
 #[cfg(test)]
 mod tests;
 
-pub use client::{Client, Retry};
+pub use client::Client;
+pub use dispatch::Retry;
 pub use error::{Attempt, Change, Error};
-pub use lock::{LOCK_TTL_MIN, Lock, LockLost};
+pub use keyspaces::data_type::DataShape;
+pub use lock::{LOCK_TTL_MIN, Lock, LockLost, LockWatch};
 pub use message::durability::{Durability, durability};
 pub use message::duration::duration;
 pub use message::request::{
@@ -97,3 +100,4 @@ pub use streams::{Pages, Scan, Watch};
 pub use transport::connect::{connect, kv_client};
 pub use transport::credentials::{Bearer, Channel, Credentials, MalformedToken};
 pub use transport::region::ALL_REGIONS;
+pub use update::Update;

@@ -9,6 +9,7 @@ use mks_proto::v1::Key;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -20,12 +21,12 @@ const WRITES_MAX: usize = 120;
 
 #[derive(Debug)]
 pub(crate) struct Queues {
-    writes: Windows,
+    writes: Arc<Windows>,
     /// The updates that have lost their first attempt. Only one wins each round, so N of them would need N * N / 2
     /// attempts if all tried again at once.
-    losers: Windows,
+    losers: Arc<Windows>,
     /// The lookups of a keyspace's data type. The first one serves the others.
-    lookups: Windows,
+    lookups: Arc<Windows>,
     pub(crate) update_pauses: UpdatePauses,
 }
 
@@ -47,7 +48,7 @@ fn name_of(key: &Key) -> impl Hash + Ord {
 impl Queues {
     /// Waits until a write of `keys` may be sent. All writes take their places in one order, so two batches never wait
     /// for each other.
-    pub(crate) async fn admit_write(&self, mut keys: Vec<&Key>, limit: Duration) -> Result<Vec<Place<'_>>, Error> {
+    pub(crate) async fn admit_write(&self, mut keys: Vec<&Key>, limit: Duration) -> Result<Vec<Place>, Error> {
         keys.sort_unstable_by_key(|key| name_of(key));
         keys.dedup_by_key(|key| name_of(key));
         let mut places = Vec::with_capacity(keys.len());
@@ -64,7 +65,7 @@ impl Queues {
     }
 
     /// Waits for the earlier losers of `key`, as long as one of them ends in each period `limit`.
-    pub(crate) async fn admit_loser(&self, key: &Key, limit: Duration) -> Place<'_> {
+    pub(crate) async fn admit_loser(&self, key: &Key, limit: Duration) -> Place {
         let mut place = self.losers.join(name_of(key));
         loop {
             let ahead = place.ahead();
@@ -75,7 +76,7 @@ impl Queues {
     }
 
     /// Waits for the running lookup of `keyspace`, at most for `limit`.
-    pub(crate) async fn admit_lookup(&self, keyspace: &str, limit: Duration) -> Place<'_> {
+    pub(crate) async fn admit_lookup(&self, keyspace: &str, limit: Duration) -> Place {
         let mut place = self.lookups.join(keyspace);
         place.wait(limit).await;
         place
@@ -111,8 +112,8 @@ enum Slot {
 
 /// The place of one request, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Place<'a> {
-    windows: &'a Windows,
+pub(crate) struct Place {
+    windows: Arc<Windows>,
     name: u64,
     number: usize,
     admission: Option<oneshot::Receiver<()>>,
@@ -121,22 +122,22 @@ pub(crate) struct Place<'a> {
 }
 
 impl Windows {
-    fn new(width: usize) -> Self {
-        Self { width, hasher: RandomState::new(), lines: Mutex::default() }
+    fn new(width: usize) -> Arc<Self> {
+        Arc::new(Self { width, hasher: RandomState::new(), lines: Mutex::default() })
     }
 
-    fn join(&self, name: impl Hash) -> Place<'_> {
+    fn join(self: &Arc<Self>, name: impl Hash) -> Place {
         let name = self.hasher.hash_one(name);
         let mut lines = self.lines.lock();
         let line = lines.entry(name).or_default();
         let (sender, admission) = (line.slots.len() >= self.width).then(oneshot::channel).unzip();
         let number = line.first + line.slots.len();
         line.slots.push_back(sender.map_or(Slot::Admitted, |sender| Slot::Waiting { _sender: sender }));
-        Place { windows: self, name, number, has_waited: admission.is_some(), admission }
+        Place { windows: Arc::clone(self), name, number, has_waited: admission.is_some(), admission }
     }
 }
 
-impl Place<'_> {
+impl Place {
     /// Returns false if the request is not admitted within `limit`.
     async fn wait(&mut self, limit: Duration) -> bool {
         if let Some(admission) = &mut self.admission
@@ -153,7 +154,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Place {
     fn drop(&mut self) {
         let mut lines = self.windows.lines.lock();
         let Some(line) = lines.get_mut(&self.name) else { return };

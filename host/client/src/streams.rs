@@ -1,7 +1,8 @@
 //! Paged ranges, scans and watches. Each response has a continuation token, so another node can resume after a failure.
 
 use crate::choice::Needs;
-use crate::client::{Client, Retry};
+use crate::client::Client;
+use crate::dispatch::Retry;
 use crate::error::{Attempt, Change, Error, is_unfinished};
 use crate::transport::budget::with_jitter;
 use crate::transport::connect::{kv_client, root_cause};
@@ -88,6 +89,7 @@ impl Scan {
         if let Some(token) = self.stream.client.session_token().await {
             self.request.options.get_or_insert_default().session = token;
         }
+        self.stream.client.await_routes().await?;
         let mut request = self.request.clone();
         if self.stream.client.region().is_some() {
             self.stream.client.name_region(&mut request.options.get_or_insert_default().region);
@@ -160,7 +162,8 @@ impl<T> ResumingStream<T> {
             self.open = None;
             let failing = failing_since.get_or_insert_with(Instant::now).elapsed();
             let has_time = failing < self.deadline.unwrap_or(RESUME_TIMEOUT) && !self.has_missed_deadline(error);
-            let waits = error.is_rate_limited() || self.has_begun && has_time && error.is_transient();
+            let waits = error.is_rate_limited() && self.client.timeout.is_none()
+                || self.has_begun && has_time && error.is_transient();
             if !waits {
                 return received;
             }
@@ -199,6 +202,7 @@ impl<T> ResumingStream<T> {
                 }
             }
         };
+        self.client.await_routes().await?;
         let routes = self.client.routes();
         let links = self.client.choose(routes.as_deref(), Needs::default()).await;
         let asked = self.client.dispatch(Retry::Read, Change::Data, None, &links, attempt).await;

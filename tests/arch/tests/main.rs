@@ -18,7 +18,7 @@ const CRATE_LINES_MAX: usize = 28_000;
 /// The simulator needs all of this crate optimised, so a split would save nothing.
 const LARGE_CRATE: &str = "host/logic";
 /// The crates of this workspace that each crate may depend on, without their prefix `mks-`.
-const EDGES: [(&str, &str); 26] = [
+const EDGES: [(&str, &str); 27] = [
     ("host/base/pacing", ""),
     ("host/base/sectors", ""),
     ("host/logic", "pacing"),
@@ -47,6 +47,7 @@ const EDGES: [(&str, &str); 26] = [
         "host/cli",
         "backup bench builtin client format logic os pacing proto runtime sandbox server settings store tls toolchain",
     ),
+    ("clients/python/core", "client"),
     ("operator", "client tls"),
     ("guest-sdk", "laws"),
     ("guest-sdk/bindgen", ""),

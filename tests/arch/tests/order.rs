@@ -151,7 +151,6 @@ fn python_imports(code: &str) -> Vec<String> {
 #[test]
 fn the_modules_of_the_python_client_import_each_other_in_no_circle() {
     assert_no_circle("clients/python/src/mks_client");
-    assert_no_circle("clients/python/src/mks_client/_transport");
 }
 
 fn assert_no_circle(package: &str) {

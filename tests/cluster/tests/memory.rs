@@ -75,7 +75,7 @@ mod real_time {
         node.set_arguments(&["--set", "node.memory_bytes_max=256MiB"]);
         node.start();
         node.wait_ready();
-        mks_json(&cluster.addresses(), &["keyspace", "create", "large", "--resolver", "keep-siblings"]);
+        drop(mks_json(&cluster.addresses(), &["keyspace", "create", "large", "--resolver", "keep-siblings"]));
         let client = Client::connect([cluster.addresses()]).await.unwrap().with_deadline(Duration::from_secs(30));
         for number in 0..32_u8 {
             client.put(put_request(key("large", vec![number / 4]), vec![number; 4_000_000])).await.unwrap();

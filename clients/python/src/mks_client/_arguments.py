@@ -1,15 +1,14 @@
-"""Checks what callers pass, and converts it to the forms of the gRPC API."""
+"""Checks what callers pass, and converts it to the forms that the Rust client takes."""
 
 import math
-import os
-import time
+import operator
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
-from ._proto import kv
+from ._records import Context, Record, Written
 
 T = TypeVar("T")
 
@@ -22,22 +21,45 @@ Duration: TypeAlias = float | timedelta
 Durability: TypeAlias = Literal["os", "sync"]
 """Whether a write survives only the crash of a process, or also a power cut."""
 
-_BYTES = (bytes, bytearray, memoryview)
-_DURABILITIES = {"os": kv.DURABILITY_OS, "sync": kv.DURABILITY_SYNC}
-
 NEVER = math.inf
 """As a `ttl`: the value does not expire, even if its keyspace has a default lifetime."""
 
 
-def wall_time() -> float:
-    """Unix seconds by the machine's clock, also while a test has replaced `time.time`, as freezegun does."""
-    return time.clock_gettime(time.CLOCK_REALTIME) if hasattr(time, "CLOCK_REALTIME") else time.time()
+class Write(NamedTuple):
+    """The options of one write."""
+
+    ttl_ms: int | None = None
+    expires_ms: int | None = None
+    keep_ttl: bool = False
+    context: bytes | None = None
+    condition: Literal["absent", "present"] | int | None = None
+    """A number is a revision."""
+    request_id: bytes | None = None
+
+
+class Bounds(NamedTuple):
+    """The sort keys of a range."""
+
+    prefix: Data | None
+    start: Data | None
+    end: Data | None
+
+
+class Selection(NamedTuple):
+    """What ranges, scans and watches have in common."""
+
+    values: bool
+    filter: tuple[str, bytes] | None
+    token: bytes
+    limit: int | None = None
+    segment: int = 0
+    segments: int = 0
 
 
 def to_bytes(data: Data, name: str) -> bytes:
     if isinstance(data, str):
         return data.encode()
-    if isinstance(data, _BYTES):
+    if isinstance(data, bytes | bytearray | memoryview):
         return bytes(data)
     raise TypeError(f"{name} must be str or bytes, not {type(data).__name__}")
 
@@ -87,27 +109,16 @@ def to_pair(item: tuple[Key, Data]) -> tuple[Key, Data]:
     return item
 
 
-def to_durability(durability: Durability | None) -> "kv.Durability | None":
-    if durability is not None and durability not in _DURABILITIES:
+def to_durability(durability: Durability | None) -> Durability | None:
+    if durability not in (None, "os", "sync"):
         raise ValueError(f'durability must be "os" or "sync", not {durability!r}')
-    return _DURABILITIES.get(durability or "")
+    return durability
 
 
 def to_limit(limit: int | None) -> int | None:
     if limit is not None and checked(limit, int, "limit") < 0:
         raise ValueError(f"limit must not be negative, but is {limit}; pass None for no limit")
     return limit
-
-
-def optional_bytes(data: Data | None, name: str) -> bytes | None:
-    return None if data is None else to_bytes(data, name)
-
-
-def to_key(keyspace: str, key: Key) -> kv.Key:
-    if not isinstance(key, tuple):
-        return kv.Key(keyspace=keyspace, partition_key=to_bytes(key, "a key"))
-    partition, sort = key if len(key) == 2 else (key, b"")
-    return kv.Key(keyspace=keyspace, partition_key=to_bytes(partition, "a key"), sort_key=to_bytes(sort, "a sort key"))
 
 
 def to_seconds(duration: Duration, name: str) -> float:
@@ -141,38 +152,23 @@ def expires_ms(expires: datetime | None) -> int | None:
     return max(1, round(expires.timestamp() * 1000))
 
 
-def to_condition(if_absent: bool, if_present: bool, if_revision: int | None) -> kv.Condition | None:
+def to_condition(
+    if_absent: bool, if_present: bool, if_revision: int | None
+) -> Literal["absent", "present"] | int | None:
     if if_absent + if_present + (if_revision is not None) > 1:
         raise ValueError("a write takes only one of if_absent, if_present and if_revision")
     if if_absent or if_revision == 0:
-        return kv.Condition(absent=True)
+        return "absent"
     if if_present:
-        return kv.Condition(present=True)
-    return None if if_revision is None else kv.Condition(revision=if_revision)
+        return "present"
+    return None if if_revision is None else operator.index(if_revision)
 
 
-def new_request_id() -> UUID:
-    """Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before."""
-    return UUID(bytes=_uuid7(0.0, os.urandom(10)))
+def to_context(context: Context | None) -> bytes | None:
+    if context is None:
+        return None
+    return context.context if isinstance(context, Record | Written) else checked(context, bytes, "context")
 
 
-def new_request_id_bytes(clock_offset: float = 0.0) -> bytes:
-    """An id for the library's own first attempt. Its ending tells a node that a caller's resend is not the first."""
-    return _uuid7(clock_offset, os.urandom(7) + b"mks")
-
-
-def _uuid7(clock_offset: float, rest: bytes) -> bytes:
-    made = bytearray(int((wall_time() + clock_offset) * 1000).to_bytes(6, "big") + rest)
-    made[6] = 0x70 | made[6] & 0x0F
-    made[8] = 0x80 | made[8] & 0x3F
-    return bytes(made)
-
-
-def offset_of(clock_ms: int) -> float:
-    """The seconds by which another clock, which shows this time now, is ahead."""
-    return clock_ms / 1000 - wall_time()
-
-
-def age_of(request_id: bytes, clock_offset: float = 0.0) -> float:
-    """The seconds since a UUIDv7 was made."""
-    return wall_time() + clock_offset - int.from_bytes(request_id[:6], "big") / 1000
+def to_request_id(request_id: UUID | None) -> bytes | None:
+    return None if request_id is None else checked(request_id, UUID, "request_id").bytes

@@ -14,7 +14,7 @@ class Error(Exception):
     may_have_happened: bool = False
     """True if the write may have taken effect, or still may. False if nothing was changed."""
     request_id: UUID | None = None
-    """The id of the failed write. Pass it as `request_id` to send that write again."""
+    """The id of a write that may have happened. Pass it as `request_id` to send that write again."""
     acks: int = 0
     """The number of owners that have certainly stored the write, or have answered the read."""
     needed: int = 0

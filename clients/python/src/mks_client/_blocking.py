@@ -1,7 +1,7 @@
 """The blocking client. Each method takes its signature, its documentation and its logic from the asyncio client."""
 
 import functools
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
@@ -9,10 +9,9 @@ from ._arguments import Duration
 from ._client import ATTEMPT_TIMEOUT, TIMEOUT, AsyncClient
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
+from ._settings import Tls
 from ._streams import AsyncCursor
-from ._transport.runtime import finish
-from ._transport.settings import Tls
-from ._transport.threads import Threads
+from ._waits import blocking, finish
 
 Inner = TypeVar("Inner")
 P = ParamSpec("P")
@@ -76,6 +75,9 @@ class Cursor(Generic[T]):
         return self
 
     def __next__(self) -> T:
+        # Nearly all items need no coroutine.
+        for item in self._inner._items:
+            return item
         try:
             return finish(self._inner.__anext__())
         except StopAsyncIteration:
@@ -157,6 +159,7 @@ class Document(_Wrapper[AsyncDocument]):
     replace = _blocking(AsyncDocument.replace)
     get = _blocking(AsyncDocument.get)
     value = _blocking(AsyncDocument.value)
+    read = _blocking(AsyncDocument.read)
 
 
 class Maximum(_Wrapper[AsyncMaximum]):
@@ -181,10 +184,6 @@ class Stock(_Wrapper[AsyncStock]):
     value = _blocking(AsyncStock.value)
 
 
-class _ThreadedClient(AsyncClient):
-    _runtime = Threads
-
-
 def _client(inner: AsyncClient) -> "Client":
     client = Client.__new__(Client)
     client._inner = inner
@@ -192,7 +191,7 @@ def _client(inner: AsyncClient) -> "Client":
 
 
 class Client(_Wrapper[AsyncClient]):
-    """A blocking client. It connects on first use, and threads may share it.
+    """A blocking client. It connects on first use, and threads, greenlets and forked children may share it.
 
     Args:
         addresses: `HOST:PORT` of one or more nodes, as a list or separated by commas. None: use the variables
@@ -200,7 +199,7 @@ class Client(_Wrapper[AsyncClient]):
         keyspace: The keyspace of all keys.
         tls: Turns on TLS, with or without a client certificate.
         token: An API token or a login token.
-        timeout: The time for one request with all its retries.
+        timeout: The time for one request with all its retries, at most five minutes.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
         idempotent: If the retry of a put, touch, delete or batch can't tell whether it took effect, send it again as
             a new write. That may overwrite a later write, or become a second sibling.
@@ -209,7 +208,6 @@ class Client(_Wrapper[AsyncClient]):
             that answers.
         fallback_region: The region to use while it sees no node of the client's own region alive. It may lack the
             latest writes.
-        grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
     def __init__(
@@ -225,9 +223,8 @@ class Client(_Wrapper[AsyncClient]):
         route: bool = True,
         region: str | None = None,
         fallback_region: str | None = None,
-        grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
-        self._inner = _ThreadedClient(
+        self._inner = AsyncClient(
             addresses,
             keyspace=keyspace,
             tls=tls,
@@ -238,8 +235,8 @@ class Client(_Wrapper[AsyncClient]):
             route=route,
             region=region,
             fallback_region=fallback_region,
-            grpc_options=grpc_options,
         )
+        self._inner._run = blocking
 
     def __repr__(self) -> str:
         return repr(self._inner).removeprefix("Async")
@@ -252,7 +249,7 @@ class Client(_Wrapper[AsyncClient]):
 
     @property
     def address(self) -> str:
-        """The address of the node that gets the next request, unless that goes to an owner of its key."""
+        """The address of the node that has answered last, or else the first one."""
         return self._inner.address
 
     @property
@@ -271,6 +268,7 @@ class Client(_Wrapper[AsyncClient]):
     session = _returning(_client, AsyncClient.session)
 
     create_keyspace = _blocking(AsyncClient.create_keyspace)
+    alter_keyspace = _blocking(AsyncClient.alter_keyspace)
     list_keyspaces = _blocking(AsyncClient.list_keyspaces)
     drop_keyspace = _blocking(AsyncClient.drop_keyspace)
 

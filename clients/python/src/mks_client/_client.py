@@ -1,46 +1,44 @@
 """The asyncio client. The blocking client runs these same methods."""
 
 import copy
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from . import _batches, _calls, _data_types, _keyspaces, _streams, _updates, _writes, errors
+from . import _core, _keyspaces, _streams, _updates, errors
 from ._arguments import (
+    Bounds,
     Data,
     Durability,
     Duration,
     Key,
+    Selection,
+    Write,
     checked,
     expires_ms,
-    optional_bytes,
     positive_seconds,
     several_keys,
     to_bytes,
     to_condition,
+    to_context,
     to_durability,
     to_keyspace,
     to_limit,
     to_pair,
-    to_plugin,
     to_region,
+    to_request_id,
     ttl_ms,
 )
-from ._batches import Delete, Put
-from ._calls import NEW_SESSION, Scope, Session
+from ._batches import PLAIN, Delete, Put, all_written, to_item
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._filters import Fields, Where, to_filter
-from ._keyspaces import Keyspace
+from ._keyspaces import Keyspace, Schema
 from ._locks import AsyncLock
-from ._proto import admin, kv
-from ._records import Context, Record, Written, context_bytes
+from ._records import Context, Record, Written
+from ._settings import Settings, Tls, to_addresses, to_files, with_environment
 from ._streams import AsyncCursor, Event
-from ._transport.nodes import Nodes
-from ._transport.runtime import Runtime
-from ._transport.settings import Settings, Tls, settings_of
-from ._transport.tasks import Tasks
+from ._waits import Run, with_asyncio
 
 TIMEOUT = 20.0
 ATTEMPT_TIMEOUT = 5.0
@@ -48,8 +46,13 @@ ATTEMPT_TIMEOUT = 5.0
 _ATTEMPT_TIMEOUT_MAX = 60.0
 
 
+def new_request_id() -> UUID:
+    """Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before."""
+    return UUID(bytes=_core.request_id())
+
+
 class AsyncClient:
-    """A client for asyncio. It connects on first use, and belongs to the event loop of that use.
+    """A client for asyncio. It connects on first use, and event loops may share it.
 
     Args:
         addresses: `HOST:PORT` of one or more nodes, as a list or separated by commas. None: use the variables
@@ -57,7 +60,7 @@ class AsyncClient:
         keyspace: The keyspace of all keys.
         tls: Turns on TLS, with or without a client certificate.
         token: An API token or a login token.
-        timeout: The time for one request with all its retries.
+        timeout: The time for one request with all its retries, at most five minutes.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
         idempotent: If the retry of a put, touch, delete or batch can't tell whether it took effect, send it again as
             a new write. That may overwrite a later write, or become a second sibling.
@@ -66,10 +69,7 @@ class AsyncClient:
             that answers.
         fallback_region: The region to use while it sees no node of the client's own region alive. It may lack the
             latest writes.
-        grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
-
-    _runtime: Callable[[Settings], Runtime] = Tasks
 
     def __init__(
         self,
@@ -84,25 +84,26 @@ class AsyncClient:
         route: bool = True,
         region: str | None = None,
         fallback_region: str | None = None,
-        grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         if to_region(region) == "all":
             raise ValueError('a client stays in one region; for requests to all, use client.options(region="all")')
-        attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
-        runtime = type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {}))
-        fallback = to_region(fallback_region) or ""
-        self._scope = Scope(
-            Nodes(runtime, route=checked(route, bool, "route"), region=region or "", fallback_region=fallback),
-            to_keyspace(keyspace),
-            positive_seconds(timeout, "timeout"),
-            attempt,
-            idempotent=checked(idempotent, bool, "idempotent"),
+        addresses, tls, token = with_environment(addresses, tls, token)
+        settings = Settings(
+            addresses=to_addresses(addresses, route=checked(route, bool, "route")),
+            tls=to_files(tls),
+            token=token,
+            timeout=positive_seconds(timeout, "timeout"),
+            attempt_timeout=min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX),
+            route=route,
+            region=region or "",
+            fallback_region=to_region(fallback_region) or "",
         )
-        self._turns = _updates.Turns()
+        self._scope = _core.Scope(settings, to_keyspace(keyspace), checked(idempotent, bool, "idempotent"))
+        self._run: Run = with_asyncio
         self._is_derived = False
 
     def __repr__(self) -> str:
-        return f"AsyncClient({self._scope.nodes.addresses}, keyspace={self._scope.keyspace!r})"
+        return f"AsyncClient({self._scope.addresses}, keyspace={self._scope.keyspace!r})"
 
     async def __aenter__(self) -> "AsyncClient":
         return self
@@ -116,32 +117,31 @@ class AsyncClient:
 
         The end of a `with` block does so too, except for a client from `keyspace`, `options` or `session`.
         """
-        await self._scope.nodes.runtime.close()
+        self._scope.close()
 
     @property
     def address(self) -> str:
-        """The address of the node that gets the next request, unless that goes to an owner of its key."""
-        return self._scope.nodes.current
+        """The address of the node that has answered last, or else the first one."""
+        return self._scope.last_address or self._scope.addresses[0]
 
     @property
     def region(self) -> str | None:
         """The region that the client stays in. None if the cluster has none, or the client has not learned it yet."""
-        return self._scope.nodes.home.name or None
+        return self._scope.region
 
     @property
     def session_token(self) -> bytes | None:
         """The token with which another client can continue this session. None: this client has no session."""
-        return self._scope.session.token if self._scope.session else None
+        return self._scope.session_token
 
-    def _with(self, **changes: Any) -> "AsyncClient":
+    def _with(self, scope: _core.Scope) -> "AsyncClient":
         client = copy.copy(self)
-        client._is_derived = True
-        client._scope = replace(self._scope, **{name: value for name, value in changes.items() if value is not None})
+        client._scope, client._is_derived = scope, True
         return client
 
     def keyspace(self, name: str) -> "AsyncClient":
         """Returns a client for another keyspace, which shares the connections."""
-        return self._with(keyspace=to_keyspace(name))
+        return self._with(self._scope.with_keyspace(to_keyspace(name)))
 
     def options(
         self,
@@ -159,25 +159,24 @@ class AsyncClient:
 
         With `region`, requests need their quorum in that region, or in each one with "all".
         """
-        return self._with(
-            region=to_region(region),
-            r=r,
-            w=w,
-            durability=to_durability(durability),
-            sloppy=sloppy,
-            node_confirms=node_confirms,
-            timeout=None if timeout is None else positive_seconds(timeout, "timeout"),
-            idempotent=None if idempotent is None else checked(idempotent, bool, "idempotent"),
-        )
+        options = {
+            "region": to_region(region),
+            "r": r,
+            "w": w,
+            "durability": to_durability(durability),
+            "sloppy": None if sloppy is None else bool(sloppy),
+            "node_confirms": node_confirms,
+            "timeout": None if timeout is None else positive_seconds(timeout, "timeout"),
+            "idempotent": None if idempotent is None else checked(idempotent, bool, "idempotent"),
+        }
+        return self._with(self._scope.with_options(options))
 
     def session(self, token: bytes | None = None) -> "AsyncClient":
         """Returns a client with read-your-writes and monotonic reads. Its requests run one after the other.
 
         It continues the session of `token`, or starts a new one.
         """
-        return self._with(
-            session=Session(checked(token or NEW_SESSION, bytes, "token"), self._scope.nodes.runtime.mutex())
-        )
+        return self._with(self._scope.with_session(checked(token or b"", bytes, "token")))
 
     async def create_keyspace(
         self,
@@ -185,6 +184,7 @@ class AsyncClient:
         *,
         data_type: str | None = None,
         resolver: str | None = None,
+        schema: Schema | None = None,
         validator: str | None = None,
         deletes: _keyspaces.Deletes | None = None,
         linearizable: bool = False,
@@ -201,7 +201,8 @@ class AsyncClient:
         Args:
             data_type: Such as `pn-counter` or `or-set`, instead of a resolver.
             resolver: The rule for conflicts, such as `keep-siblings`. None: the last write wins.
-            validator: An installed inspector that must accept each value, as `mks plugin list` names it.
+            schema: A JSON Schema that each value must satisfy. It needs the right `plugins`, and all members up.
+            validator: An installed inspector that must accept each value, instead of a schema.
             deletes: With "erase", deletes and TTLs work under any resolver. None: what the resolver declares.
             linearizable: A majority agrees on each write. That allows conditions, locks and exact counters.
             ttl: The lifetime of values whose write has none.
@@ -209,33 +210,59 @@ class AsyncClient:
             regions: The number of regions that hold copies, instead of `n`.
             if_not_exists: Accept a keyspace that has these settings. One with other settings still raises `Exists`.
         """
-        wanted = admin.KeyspaceDefinition(
-            name=to_keyspace(checked(name, str, "name")),
-            data_type=data_type,
-            resolver=resolver,
-            validator=to_plugin(validator, "validator"),
-            deletes=_keyspaces.to_deletes(deletes),
-            linearizable=checked(linearizable, bool, "linearizable") or None,
-            ttl_ms=ttl_ms(ttl),
-            n=n,
-            regions=regions,
-            r=r,
-            w=w,
-            durability=to_durability(durability),
-        )
-        return await _keyspaces.create(self._scope, wanted, if_not_exists=if_not_exists)
+        settings: dict[str, object] = {
+            "data_type": data_type,
+            "resolver": resolver,
+            "deletes": deletes,
+            "regions": regions,
+        }
+        settings |= {"linearizable": checked(linearizable, bool, "linearizable") or None, "n": n, "r": r, "w": w}
+        wanted = _keyspaces.to_definition(name, validator, ttl, durability, **settings)
+        text = _keyspaces.to_schema(schema, validator)
+        return await self._run(self._scope.create_keyspace(wanted, text, bool(if_not_exists)))
+
+    async def alter_keyspace(
+        self,
+        name: str,
+        *,
+        schema: Schema | None = None,
+        validator: str | None = None,
+        remove_validator: bool = False,
+        ttl: Duration | None = None,
+        n: int | None = None,
+        r: int | None = None,
+        w: int | None = None,
+        durability: Durability | None = None,
+    ) -> Keyspace:
+        """Changes the given settings of a keyspace, and returns all. They mean what those of `create_keyspace` mean.
+
+        A new schema checks later writes, and no stored value. `ttl=NEVER` removes the default lifetime.
+        """
+        changes = _keyspaces.to_definition(name, validator, ttl, durability, n=n, r=r, w=w)
+        if remove_validator:
+            if schema is not None or validator is not None:
+                raise ValueError("pass either remove_validator, or a schema or a validator")
+            changes["validator"] = ""
+        text = _keyspaces.to_schema(schema, validator)
+        return _keyspaces.keyspace_of(await self._run(self._scope.alter_keyspace(changes, text)))
 
     async def list_keyspaces(self) -> list[Keyspace]:
         """The keyspaces that the user may see."""
-        return list(map(_keyspaces.keyspace_of, await self._scope.definitions()))
+        return list(map(_keyspaces.keyspace_of, await self._run(self._scope.list_keyspaces())))
 
     async def drop_keyspace(self, name: str, *, if_exists: bool = False) -> bool:
         """Drops a keyspace with all its data. Returns false if there was none, which only `if_exists` allows."""
-        return await _keyspaces.drop(self._scope, to_keyspace(checked(name, str, "name")), if_exists=if_exists)
+        try:
+            await self._run(self._scope.drop_keyspace(to_keyspace(checked(name, str, "name"))))
+        except errors.UnknownKeyspace:
+            if if_exists:
+                return False
+            raise
+        return True
 
     async def get(self, key: Key) -> Record:
         """Reads a key. The record of an absent key is false, and its `value` is None."""
-        return await _calls.get(self._scope, self._scope.key(key))
+        return await self._run(self._scope.get(key))
 
     async def put(
         self,
@@ -263,10 +290,9 @@ class AsyncClient:
             if_revision: In a linearizable keyspace: write only if the key has this revision. Zero means absent.
             request_id: The `request_id` of the error, to send a failed write again.
         """
-        scope, condition = self._scope, to_condition(if_absent, if_present, if_revision)
-        options = scope.write_options(request_id, ttl_ms(ttl), expires_ms(expires), context_bytes(context))
-        write = _writes.put_keeping_ttl if keep_ttl else _writes.put
-        return await write(scope, scope.key(key), to_bytes(value, "a value"), options, condition)
+        condition, request = to_condition(if_absent, if_present, if_revision), to_request_id(request_id)
+        write = Write(ttl_ms(ttl), expires_ms(expires), bool(keep_ttl), to_context(context), condition, request)
+        return await self._run(self._scope.put(key, value, write))
 
     async def delete(
         self,
@@ -278,9 +304,9 @@ class AsyncClient:
         request_id: UUID | None = None,
     ) -> Written:
         """Deletes a value. An absent key is not an error. The arguments mean what those of `put` mean."""
-        options = self._scope.write_options(request_id, context=context_bytes(context))
         condition = to_condition(False, if_present, if_revision)
-        return await _writes.delete(self._scope, self._scope.key(key), options, condition)
+        write = Write(context=to_context(context), condition=condition, request_id=to_request_id(request_id))
+        return await self._run(self._scope.delete(key, write))
 
     async def touch(
         self, key: Key, ttl: Duration | None = None, *, expires: datetime | None = None, request_id: UUID | None = None
@@ -290,8 +316,8 @@ class AsyncClient:
         Without `ttl` and `expires`, the keyspace's default applies. The keyspace must be linearizable, or let the last
         write win.
         """
-        options = self._scope.write_options(request_id, ttl_ms(ttl), expires_ms(expires))
-        return await _writes.touch(self._scope, self._scope.key(key), options)
+        write = Write(ttl_ms(ttl), expires_ms(expires), request_id=to_request_id(request_id))
+        return await self._run(self._scope.touch(key, write))
 
     async def update(
         self,
@@ -309,30 +335,29 @@ class AsyncClient:
         A value keeps its expiry, unless you pass `ttl` without `keep_ttl`. An absent key gets the lifetime `ttl`, or
         else the keyspace's default. With `AsyncClient`, both functions may be async.
         """
-        return await _updates.update(
-            self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl), keep_ttl=keep_ttl
-        )
+        return await _updates.update(self._scope, self._run, key, change, merge, ttl_ms(ttl), keep_ttl=bool(keep_ttl))
 
     async def get_many(self, keys: Iterable[Key]) -> list[Record]:
         """Reads any number of keys, and returns their records in the same order. They are not a snapshot."""
-        return await _batches.get_many(self._scope, [self._scope.key(key) for key in several_keys(keys)])
+        return await self._run(self._scope.get_many(several_keys(keys)))
 
     async def put_many(
         self, items: Mapping[Any, Data] | Iterable[tuple[Key, Data]], *, ttl: Duration | None = None
     ) -> list[Written]:
         """Stores any number of values. It is not atomic: `BatchIncomplete` tells which items failed."""
         pairs = items.items() if isinstance(items, Mapping) else map(to_pair, items)
-        return _batches.all_written(await self.batch((Put(key, value) for key, value in pairs), ttl=ttl))
+        puts = ((key, to_bytes(value, "a value"), PLAIN) for key, value in pairs)
+        return all_written(await self._run(self._scope.batch(puts, ttl_ms(ttl))))
 
     async def delete_many(self, keys: Iterable[Key]) -> list[Written]:
         """Deletes any number of keys. It is not atomic: `BatchIncomplete` tells which items failed."""
-        return _batches.all_written(await self.batch(map(Delete, several_keys(keys))))
+        return all_written(await self._run(self._scope.batch(((key, None, PLAIN) for key in several_keys(keys)), None)))
 
     async def batch(
         self, writes: Iterable[Put | Delete], *, ttl: Duration | None = None
     ) -> list[Written | errors.Error]:
         """Runs puts and deletes, each of which succeeds or fails on its own. Returns a result or an error for each."""
-        return await _batches.batch(self._scope, writes, ttl_ms(ttl))
+        return await self._run(self._scope.batch(map(to_item, writes), ttl_ms(ttl)))
 
     async def delete_range(
         self,
@@ -347,15 +372,18 @@ class AsyncClient:
 
         Pass a bound that is not empty, or `all=True`. After an error, the same call continues the work.
         """
-        request = kv.DeleteRangeRequest(
-            key=self._scope.key((key, b"")),
-            all=all,
-            prefix=optional_bytes(prefix, "prefix"),
-            start=optional_bytes(start, "start"),
-            end=optional_bytes(end, "end"),
-            r=self._scope.r,
-        )
-        return await _batches.delete_range(self._scope, request)
+        bounds, total, token = Bounds(prefix, start, end), 0, b""
+        try:
+            while True:
+                count, token, failure = await self._run(self._scope.delete_range(key, bounds, bool(all), token))
+                total += count
+                if failure:
+                    raise failure
+                if not token:
+                    return total
+        except errors.Error as error:
+            error.may_have_happened |= total > 0
+            raise
 
     def range(
         self,
@@ -383,18 +411,9 @@ class AsyncClient:
             filter: An installed inspector that selects the values, instead of `where` and `fields`.
             argument: The input of `filter`.
         """
-        request = kv.RangeRequest(
-            key=self._scope.key((key, b"")),
-            prefix=to_bytes(prefix, "prefix"),
-            start=optional_bytes(start, "start"),
-            end=optional_bytes(end, "end"),
-            reverse=reverse,
-            filter=to_filter(where, fields, filter, argument),
-            show=_show(values),
-            next=token,
-            options=self._scope.read_options(),
-        )
-        return _streams.Range(self._scope, request, to_limit(limit))
+        selection = Selection(bool(values), to_filter(where, fields, filter, argument), token or b"", to_limit(limit))
+        listing = self._scope.range(key, Bounds(to_bytes(prefix, "prefix"), start, end), bool(reverse), selection)
+        return _streams.Records(listing, self._run, selection)
 
     def scan(
         self,
@@ -416,18 +435,9 @@ class AsyncClient:
         Several clients share the work if each reads one `segment`, from 0 to `segments` - 1.
         `where`, `fields`, `filter` and `argument` mean what those of `range` mean.
         """
-        request = kv.ScanRequest(
-            keyspace=self._scope.keyspace,
-            prefix=to_bytes(prefix, "prefix"),
-            show=_show(values),
-            segment=segment,
-            segments=segments,
-            next=token,
-            limit=to_limit(limit),
-            filter=to_filter(where, fields, filter, argument),
-            options=self._scope.read_options(),
-        )
-        return _streams.Scan(self._scope, request)
+        selects = to_filter(where, fields, filter, argument)
+        selection = Selection(bool(values), selects, token or b"", to_limit(limit), segment, segments)
+        return _streams.Records(self._scope.scan(prefix, selection), self._run, selection)
 
     def watch(
         self,
@@ -453,25 +463,19 @@ class AsyncClient:
         """
         if key is not None and (segment or segments > 1):
             raise ValueError("segments split a whole keyspace; leave out either them or the key")
+        selects = to_filter(where, fields, filter, argument)
+        selection = Selection(bool(values), selects, token or b"", None, segment, segments)
         if prefix is not None:
             if key is None or isinstance(key, tuple):
                 raise ValueError("a prefix selects sort keys, so it needs a partition key without a sort key")
-            scope, key = kv.SCOPE_PREFIX, (key, prefix)
+            listing = self._scope.watch((key, prefix), "SCOPE_PREFIX", bool(existing), selection)
         elif key is None:
-            scope, key = kv.SCOPE_KEYSPACE, b""
+            listing = self._scope.watch(b"", "SCOPE_KEYSPACE", bool(existing), selection)
+        elif isinstance(key, tuple):
+            listing = self._scope.watch(key, "SCOPE_KEY", bool(existing), selection)
         else:
-            scope = kv.SCOPE_KEY if isinstance(key, tuple) else kv.SCOPE_PARTITION_KEY
-        request = kv.WatchRequest(
-            key=self._scope.key(key),
-            scope=scope,
-            token=token,
-            show=_show(values),
-            segment=segment,
-            segments=segments,
-            existing=existing,
-            filter=to_filter(where, fields, filter, argument),
-        )
-        return _streams.Watch(self._scope, request)
+            listing = self._scope.watch(key, "SCOPE_PARTITION_KEY", bool(existing), selection)
+        return _streams.Watch(listing, self._run, selection)
 
     def lock(self, key: Key, *, ttl: Duration = 10, wait: Duration | None = None) -> AsyncLock:
         """Returns a lock in a linearizable keyspace, for a `with` block. If its holder dies, it is free within `ttl`.
@@ -479,7 +483,7 @@ class AsyncClient:
         Entering the block raises `LockHeld` after the time `wait`, or waits without end if that is None. Leaving the
         block raises `LockLost` if the lock was lost meanwhile.
         """
-        return AsyncLock(self._scope, self._scope.key(key), ttl, wait)
+        return AsyncLock(self._scope, self._run, key, ttl, wait)
 
     async def apply(
         self,
@@ -499,10 +503,8 @@ class AsyncClient:
         keyspace.
         """
         condition = to_condition(if_absent, if_present, if_revision)
-        done = await _data_types.apply(
-            self._scope, self._scope.key(key), operation, ttl, request_id, condition=condition, keep_ttl=keep_ttl
-        )
-        return _data_types.written_of(done)
+        write = Write(ttl_ms(ttl), None, bool(keep_ttl), None, condition, to_request_id(request_id))
+        return (await self._run(self._scope.apply(key, operation, write, None, None)))[0]
 
     async def apply_and_view(
         self,
@@ -518,45 +520,37 @@ class AsyncClient:
 
         The keyspace must be linearizable. The answer is exact, and may have up to 64 bytes.
         """
-        asked = to_bytes(question, "a question")
-        done = await _data_types.apply(
-            self._scope, self._scope.key(key), operation, ttl, request_id, question=asked, keep_ttl=keep_ttl
-        )
-        return done.answer
+        write = Write(ttl_ms(ttl), keep_ttl=bool(keep_ttl), request_id=to_request_id(request_id))
+        return (await self._run(self._scope.apply(key, operation, write, to_bytes(question, "a question"), None)))[1]
 
     async def view(self, key: Key, question: Data = b"") -> bytes | None:
         """Asks the keyspace's data type about a value, by default for all of it. None: the key is absent."""
-        viewed = await _data_types.view(self._scope, self._scope.key(key), question)
-        return None if viewed is None else viewed.answer
+        return (await self._run(self._scope.view(key, question, None)))[0]
 
     def counter(self, key: Key) -> AsyncCounter:
         """The `pn-counter` or `g-counter` at a key."""
-        return AsyncCounter(self._scope, self._scope.key(key))
+        return AsyncCounter(self._scope, self._run, key)
 
     def set(self, key: Key) -> AsyncSet:
         """The `or-set` at a key."""
-        return AsyncSet(self._scope, self._scope.key(key))
+        return AsyncSet(self._scope, self._run, key)
 
     def map(self, key: Key) -> AsyncMap:
         """The `lww-map` at a key."""
-        return AsyncMap(self._scope, self._scope.key(key))
+        return AsyncMap(self._scope, self._run, key)
 
     def document(self, key: Key) -> AsyncDocument:
         """The `json` document at a key."""
-        return AsyncDocument(self._scope, self._scope.key(key))
+        return AsyncDocument(self._scope, self._run, key)
 
     def maximum(self, key: Key) -> AsyncMaximum:
         """The `max` at a key."""
-        return AsyncMaximum(self._scope, self._scope.key(key))
+        return AsyncMaximum(self._scope, self._run, key)
 
     def hyperloglog(self, key: Key) -> AsyncHyperLogLog:
         """The `hyperloglog` at a key."""
-        return AsyncHyperLogLog(self._scope, self._scope.key(key))
+        return AsyncHyperLogLog(self._scope, self._run, key)
 
     def stock(self, key: Key) -> AsyncStock:
         """The `stock` at a key."""
-        return AsyncStock(self._scope, self._scope.key(key))
-
-
-def _show(values: bool) -> "kv.Show":
-    return kv.SHOW_VALUES if values else kv.SHOW_KEYS
+        return AsyncStock(self._scope, self._run, key)

@@ -1,111 +1,32 @@
-"""Operations and questions of data types, and a class for each built-in type."""
+"""A class for each built-in data type."""
 
 import json
 import operator
-from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Any, ClassVar
 from uuid import UUID
 
-from . import _type_check, errors
-from ._arguments import Data, Duration, checked, to_bytes, to_condition, ttl_ms
-from ._calls import Call, Repeat, Scope, write_key
-from ._proto import kv
-from ._records import Hits, Written, expiry_of
-from ._transport.runtime import KV
-
-
-async def apply(
-    scope: Scope,
-    key: kv.Key,
-    operation: Data,
-    ttl: Duration | None,
-    request_id: UUID | None,
-    *,
-    condition: kv.Condition | None = None,
-    question: bytes | None = None,
-    keep_ttl: bool = False,
-) -> kv.ApplyResponse:
-    """Applies an operation with the oldest call that has all its options."""
-    options = scope.write_options(request_id, ttl_ms(ttl))
-    change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
-    request: kv.ApplyRequest | kv.ApplyAndViewRequest | kv.ApplyIfRequest | kv.ApplyKeepingTtlRequest
-    if keep_ttl:
-        method, request = (
-            "ApplyKeepingTtl",
-            kv.ApplyKeepingTtlRequest(apply=change, condition=condition, question=question),
-        )
-    elif condition is not None:
-        method, request = "ApplyIf", kv.ApplyIfRequest(apply=change, condition=condition, question=question)
-    elif question is not None:
-        method, request = "ApplyAndView", kv.ApplyAndViewRequest(apply=change, question=question)
-    else:
-        method, request = "Apply", change
-    options = request.options if isinstance(request, kv.ApplyRequest) else request.apply.options
-    async with scope.turn(options):
-        done = kv.ApplyResponse.FromString(await write_key(scope, KV + method, request, options, Repeat.ONCE, key))
-        scope.keep_token(done.session)
-        scope.note_written(done.written)
-    # Only a linearizable keyspace has revisions. Nodes up to 0.4.0 also answer in the others, from one owner's state.
-    if question is not None and not done.revision:
-        error = errors.Invalid(
-            f"keyspace {scope.keyspace!r} is not linearizable, so concurrent callers could get the same answer. The "
-            "operation was applied; use a keyspace from `mks keyspace create NAME --datatype TYPE --linearizable`"
-        )
-        error.may_have_happened = True
-        raise error
-    return done
-
-
-def written_of(done: kv.ApplyResponse) -> Written:
-    reply = done.reply if done.HasField("reply") else None
-    return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
-
-
-async def view(scope: Scope, key: kv.Key, question: Data) -> kv.ViewResponse | None:
-    request = kv.ViewRequest(key=key, question=to_bytes(question, "a question"), options=scope.read_options())
-    async with scope.turn(request.options):
-        call = Call(scope, KV + "View", request, request.options, Repeat.READ, key)
-        try:
-            viewed = kv.ViewResponse.FromString(await call.send())
-        except errors.NotFound:
-            scope.keep_token(call.absence.session)
-            return None
-        scope.keep_token(viewed.session)
-    return viewed
+from . import _core
+from ._arguments import Duration, Key, Write, checked, to_condition, to_request_id, ttl_ms
+from ._json import from_json, to_json
+from ._records import Hits, Snapshot, Written
+from ._waits import Run
 
 
 class _Value:
     """The value of one key. Each operation takes a `ttl` for the whole value, and the `request_id` of a retry."""
 
     _method: ClassVar[str]
-    """The method of the client that returns this class."""
+    """The method of the client that returns this class. The Rust client refuses a keyspace of another type."""
 
-    def __init__(self, scope: Scope, key: kv.Key) -> None:
-        self._scope, self._key = scope, key
+    def __init__(self, scope: _core.Scope, run: Run, key: Key) -> None:
+        self._scope, self._run, self._key = scope, run, key
 
-    @asynccontextmanager
-    async def _checked(self, request_id: UUID | None = None) -> AsyncIterator[Scope]:
-        try:
-            yield await _type_check.check(self._scope, self._method)
-        except errors.Error as error:
-            if isinstance(error, errors.UnknownKeyspace | errors.Forbidden | errors.Restoring):
-                _type_check.forget(self._scope)
-            # A caller that retries with the error's id must not lose that id to a failed check.
-            error.request_id = error.request_id or request_id
-            raise
-
-    async def _apply(
-        self, operation: str, ttl: Duration | None, request_id: UUID | None, condition: kv.Condition | None = None
-    ) -> None:
-        async with self._checked(request_id) as scope:
-            await apply(scope, self._key, operation, ttl, request_id, condition=condition)
+    async def _apply(self, operation: str, ttl: Duration | None, request_id: UUID | None, **more: Any) -> Written:
+        write = Write(ttl_ms(ttl), request_id=to_request_id(request_id), **more)
+        return (await self._run(self._scope.apply(self._key, operation, write, None, self._method)))[0]
 
     async def _view(self, question: str = "") -> bytes | None:
-        async with self._checked() as scope:
-            viewed = await view(scope, self._key, question)
-        return None if viewed is None else viewed.answer
+        return (await self._run(self._scope.view(self._key, question, self._method)))[0]
 
 
 def _addition(amount: int) -> str:
@@ -127,24 +48,22 @@ class AsyncCounter(_Value):
 
         The value is exact, so it can be an id. The keyspace must be linearizable.
         """
-        operation = _addition(amount)
-        async with self._checked(request_id) as scope:
-            return int((await apply(scope, self._key, operation, ttl, request_id, question=b"")).answer)
+        return (await self._add_and_view(amount, Write(ttl_ms(ttl), request_id=to_request_id(request_id)))).count
 
     async def hit(self, window: Duration, amount: int = 1, *, request_id: UUID | None = None) -> Hits:
         """Like `add_and_get`, for a rate limit: the counter expires when `window` has passed since its first hit."""
-        operation = _addition(amount)
         if window is None:
             raise TypeError("a hit needs a window, such as 60 for a minute")
-        async with self._checked(request_id) as scope:
-            done = await apply(scope, self._key, operation, window, request_id, question=b"", keep_ttl=True)
-        return Hits(int(done.answer), expiry_of(done.expires_ms))
+        return await self._add_and_view(amount, Write(ttl_ms(window), None, True, request_id=to_request_id(request_id)))
+
+    async def _add_and_view(self, amount: int, write: Write) -> Hits:
+        _, count, expires = await self._run(self._scope.apply(self._key, _addition(amount), write, b"", self._method))
+        return Hits(int(count), expires)
 
     async def hits(self) -> Hits:
         """The value of the counter, and when it expires."""
-        async with self._checked() as scope:
-            viewed = await view(scope, self._key, b"")
-        return Hits(0, None) if viewed is None else Hits(int(viewed.answer), expiry_of(viewed.expires_ms))
+        count, _, expires = await self._run(self._scope.view(self._key, b"", self._method))
+        return Hits(int(count or 0), expires)
 
     async def value(self) -> int:
         """The sum of all additions. Zero if the key is absent."""
@@ -229,39 +148,41 @@ class AsyncDocument(_Value):
         if_present: bool = False,
         if_revision: int | None = None,
         request_id: UUID | None = None,
-    ) -> None:
+    ) -> Written:
         """Applies a merge patch: None removes a field, a dict changes its fields, and any other value replaces it.
 
         The conditions are those of a put, and need a linearizable keyspace.
         """
         condition = to_condition(if_absent, if_present, if_revision)
         # A patch that is JSON text already would replace the whole document by a string.
-        await self._apply(_to_json(checked(patch, dict, "a patch")), ttl, request_id, condition)
+        return await self._apply(to_json(checked(patch, dict, "a patch")), ttl, request_id, condition=condition)
 
-    async def replace(self, document: Any, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
-        """Replaces the whole document. Here None is a value."""
-        await self._apply("replace " + _to_json(document), ttl, request_id)
+    async def replace(
+        self,
+        document: Any,
+        *,
+        ttl: Duration | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        if_revision: int | None = None,
+        request_id: UUID | None = None,
+    ) -> Written:
+        """Replaces the whole document. Here None is a value. The conditions are those of `patch`."""
+        condition = to_condition(if_absent, if_present, if_revision)
+        return await self._apply("replace " + to_json(document), ttl, request_id, condition=condition)
 
     async def get(self, pointer: str) -> Any:
         """The part that a JSON pointer such as `/address/city` names, or None."""
-        return json.loads(await self._view(checked(pointer, str, "a JSON pointer")) or "null")
+        return from_json(await self._view(checked(pointer, str, "a JSON pointer")))
 
     async def value(self) -> Any:
         """The whole document, or None if the key is absent."""
         return await self.get("")
 
-
-def _to_json(document: object) -> str:
-    """Like `json.dumps`, but refuses two keys that become one name, such as 1 and "1"."""
-    text = json.dumps(document, allow_nan=False)
-    json.loads(text, object_pairs_hook=_check_names)
-    return text
-
-
-def _check_names(fields: list[tuple[str, object]]) -> None:
-    for name, count in Counter(name for name, _ in fields).items():
-        if count > 1:
-            raise ValueError(f"two keys of a dict become the JSON name {name!r}, so one value would be lost")
+    async def read(self) -> Snapshot:
+        """The whole document, with its revision and its expiry."""
+        text, revision, expires = await self._run(self._scope.view(self._key, b"", self._method))
+        return Snapshot(from_json(text), revision, expires)
 
 
 class AsyncMaximum(_Value):

@@ -1,14 +1,11 @@
 """The filter of a range, a scan or a watch."""
 
-import json
-import math
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from decimal import Decimal
 from typing import TypeAlias
 
 from ._arguments import Data, checked, to_bytes, to_plugin
-from ._proto import kv
+from ._json import to_json
 
 Where: TypeAlias = Mapping[str, object]
 """A condition for each JSON pointer: a value to equal, or operators, as in `{"/state": "open", "/total": {"gt": 9}}`.
@@ -21,13 +18,13 @@ Fields: TypeAlias = str | Iterable[str]
 
 def to_filter(
     where: Where | None, fields: Fields | None, plugin: str | None, argument: Data | None
-) -> kv.Filter | None:
+) -> tuple[str, bytes] | None:
+    """The name of a plugin, and its argument. The empty name is that of the built-in filter."""
     if plugin is not None:
         if where is not None or fields is not None:
             raise ValueError("a request has one filter; pass either where and fields, or filter and argument")
-        return kv.Filter(
-            plugin=to_plugin(plugin, "filter"), argument=b"" if argument is None else to_bytes(argument, "argument")
-        )
+        to_plugin(plugin, "filter")
+        return plugin, b"" if argument is None else to_bytes(argument, "argument")
     if argument is not None:
         raise ValueError("argument is the input of a plugin; name the plugin with filter")
     selection: dict[str, object] = {}
@@ -35,7 +32,7 @@ def to_filter(
         selection["where"] = conditions
     if fields is not None:
         selection["fields"] = _pointers(fields)
-    return kv.Filter(argument=_json(selection).encode()) if selection else None
+    return ("", to_json(selection).encode()) if selection else None
 
 
 def _conditions(where: Where) -> dict[str, object]:
@@ -64,22 +61,3 @@ def _pointer(pointer: str) -> str:
     if checked(pointer, str, "a JSON pointer") and not pointer.startswith("/"):
         raise ValueError(f"a JSON pointer has a slash before each name, as in '/address/city', but this is {pointer!r}")
     return pointer
-
-
-def _json(value: object) -> str:
-    """Unlike `json.dumps`, this writes a Decimal with all its digits, and a set as an array."""
-    if isinstance(value, Mapping):
-        members = (f"{_json(checked(name, str, 'a name in where'))}:{_json(one)}" for name, one in value.items())
-        return "{" + ",".join(members) + "}"
-    if isinstance(value, list | tuple):
-        return "[" + ",".join(map(_json, value)) + "]"
-    if isinstance(value, AbstractSet):
-        # A token belongs to the exact bytes of its filter, and the order of a set differs between processes.
-        return "[" + ",".join(sorted(map(_json, value))) + "]"
-    if isinstance(value, Decimal) and value.is_finite():
-        return str(value)
-    if isinstance(value, Decimal) or (isinstance(value, float) and not math.isfinite(value)):
-        raise ValueError(f"where has the number {value}, which JSON can't hold")
-    if value is None or isinstance(value, str | int | float):
-        return json.dumps(value, ensure_ascii=False)
-    raise TypeError(f"where has a value of the type {type(value).__name__}; pass the str or number that is stored")

@@ -1,27 +1,19 @@
-"""Creates, lists and drops keyspaces."""
+"""The settings of keyspaces."""
 
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
-from . import errors
-from ._arguments import Durability
-from ._calls import Call, Repeat, Scope
-from ._proto import admin, kv
-from ._transport.runtime import ADMIN
+from ._arguments import Data, Durability, Duration, checked, to_bytes, to_durability, to_keyspace, to_plugin, ttl_ms
+from ._json import to_json
 
 _TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
 
 Deletes: TypeAlias = Literal["erase", "resolve"]
 """Whether the store handles deletes and TTLs, or the resolver sees deletes and may overrule them."""
-
-_DELETES: dict[Deletes, "admin.Deletes"] = {"erase": admin.DELETES_ERASE, "resolve": admin.DELETES_RESOLVE}
-
-
-def to_deletes(deletes: Deletes | None) -> "admin.Deletes | None":
-    if deletes is not None and deletes not in _DELETES:
-        raise ValueError(f'deletes must be "erase" or "resolve", not {deletes!r}')
-    return None if deletes is None else _DELETES[deletes]
+Schema: TypeAlias = Mapping[str, Any] | Data
+"""A JSON Schema, or its text."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,50 +38,43 @@ class Keyspace:
     durability: Durability
 
 
-def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
+def keyspace_of(definition: dict[str, Any]) -> Keyspace:
     return Keyspace(
-        name=definition.name,
-        data_type=definition.data_type or None,
-        resolver=None if definition.data_type else definition.resolver,
-        validator=definition.validator or None,
-        deletes=next((name for name, number in _DELETES.items() if number == definition.deletes), None),
-        linearizable=definition.linearizable,
-        causal=definition.causal,
-        ttl=timedelta(milliseconds=min(definition.ttl_ms, _TTL_MS_MAX)) or None,
-        n=definition.n,
-        regions=definition.regions or None,
-        r=definition.r,
-        w=definition.w,
-        durability="os" if definition.durability == kv.DURABILITY_OS else "sync",
+        name=definition["name"],
+        data_type=definition["data_type"] or None,
+        resolver=None if definition["data_type"] else definition["resolver"],
+        validator=definition["validator"] or None,
+        deletes=definition["deletes"],
+        linearizable=bool(definition["linearizable"]),
+        causal=bool(definition["causal"]),
+        ttl=timedelta(milliseconds=min(definition["ttl_ms"] or 0, _TTL_MS_MAX)) or None,
+        n=definition["n"],
+        regions=definition["regions"] or None,
+        r=definition["r"],
+        w=definition["w"],
+        durability=definition["durability"],
     )
 
 
-async def create(scope: Scope, wanted: admin.KeyspaceDefinition, *, if_not_exists: bool) -> bool:
-    request = admin.CreateKeyspaceRequest(keyspace=wanted, if_not_exists=if_not_exists)
-    created = await _change(scope, "CreateKeyspace", request, Repeat.ONCE if if_not_exists else Repeat.NEVER)
-    scope.data_types.pop(wanted.name, None)
-    return not created.existed
+def to_definition(
+    name: str, validator: str | None, ttl: Duration | None, durability: Durability | None, **others: object
+) -> dict[str, Any]:
+    if (deletes := others.get("deletes")) not in (None, "erase", "resolve"):
+        raise ValueError(f'deletes must be "erase" or "resolve", not {deletes!r}')
+    return {
+        "name": to_keyspace(checked(name, str, "name")),
+        "validator": to_plugin(validator, "validator"),
+        "ttl_ms": ttl_ms(ttl),
+        "durability": to_durability(durability),
+        **others,
+    }
 
 
-async def drop(scope: Scope, name: str, *, if_exists: bool) -> bool:
-    scope.data_types.pop(name, None)
-    try:
-        # A retry could drop a keyspace that another client has created meanwhile.
-        await _change(scope, "DropKeyspace", admin.DropKeyspaceRequest(keyspace=name), Repeat.NEVER)
-    except errors.UnknownKeyspace:
-        if if_exists:
-            return False
-        raise
-    return True
-
-
-async def _change(
-    scope: Scope, method: str, request: admin.CreateKeyspaceRequest | admin.DropKeyspaceRequest, repeat: Repeat
-) -> admin.KeyspaceResponse:
-    # A node may wait for an election or for slow members, so an attempt gets more time than that of a put.
-    patient = replace(scope, attempt_timeout=scope.timeout / (2 if repeat is Repeat.ONCE else 1))
-    try:
-        return admin.KeyspaceResponse.FromString(await Call(patient, ADMIN + method, request, None, repeat).send())
-    except errors.NoAnswer as error:
-        error.args = (str(error).replace("Read the key", "Call list_keyspaces()"),)
-        raise
+def to_schema(schema: Schema | None, validator: str | None) -> bytes | None:
+    if schema is None:
+        if validator == "json-schema":
+            raise ValueError("the validator json-schema needs a schema; pass schema= instead of validator=")
+        return None
+    if validator not in (None, "json-schema"):
+        raise ValueError("a keyspace has one validator; pass either schema or validator")
+    return to_json(schema).encode() if isinstance(schema, Mapping) else to_bytes(schema, "a schema that is no dict")

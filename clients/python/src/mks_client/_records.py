@@ -1,11 +1,10 @@
-"""The results of reads and writes, and how they are decoded."""
+"""The results of reads and writes. The Rust client fills their fields by name, in `core/src/results.rs`."""
 
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from ._base_errors import Conflict
-from ._proto import kv
 
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - _UNIX_EPOCH) // timedelta(milliseconds=1)
@@ -29,6 +28,17 @@ class Hits:
     count: int
     expires: datetime | None
     """None if the counter is absent, or does not expire."""
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A document as a read found it."""
+
+    value: Any
+    """None if the key is absent."""
+    revision: int
+    """In a linearizable keyspace: the revision, for `if_revision`. Zero if the key is absent."""
+    expires: datetime | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,27 +113,8 @@ Context: TypeAlias = Record | Written | bytes
 """The read or write that a new write is based on, or its `context`."""
 
 
-def context_bytes(context: Context | None) -> bytes | None:
-    return context.context if isinstance(context, Record | Written) else context
-
-
 def expiry_of(expires_ms: int) -> datetime | None:
     return _UNIX_EPOCH + timedelta(milliseconds=min(expires_ms, _LATEST_MS)) if expires_ms else None
-
-
-def _version(version: kv.Version) -> Version:
-    return Version(version.value, version.written, expiry_of(version.expires_ms), version.revision)
-
-
-def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:
-    versions: tuple[Version, ...] = (_version(found.version),) if found.HasField("version") else ()
-    if siblings := found.siblings:
-        versions += tuple(map(_version, siblings))
-    return Record(key.partition_key, key.sort_key, versions, found.context)
-
-
-def written_of(response: kv.WriteResponse) -> Written:
-    return Written(response.written, response.acks, response.hints, response.revision, response.context)
 
 
 def printable(text: str) -> str:

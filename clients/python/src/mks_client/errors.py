@@ -296,7 +296,7 @@ class Internal(Error):
     may_have_happened = True
 
 
-# Errors that nodes report when a keyspace is created or dropped.
+# Errors that nodes report when a keyspace is created, altered or dropped.
 
 
 class Exists(Error):
@@ -321,6 +321,12 @@ class UnknownPlugin(Error):
     """No validator or filter has that name."""
 
     reason = "UNKNOWN_PLUGIN"
+
+
+class BadPlugin(Error):
+    """The schema can't be used. The message says why."""
+
+    reason = "BAD_PLUGIN"
 
 
 class NotArmed(Error):

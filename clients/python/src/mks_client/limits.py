@@ -4,7 +4,6 @@ The URI is `mks://ADDRESSES/KEYSPACE`, by default with `MKS_ADDR` and the keyspa
 arguments of `Client`. The keyspace must be linearizable, and have the data type `pn-counter`.
 """
 
-import inspect
 import time
 from typing import Any
 
@@ -12,9 +11,8 @@ from limits.errors import ConfigurationError
 from limits.storage import Storage
 
 from . import errors
-from ._adapters import delete_all, shared_client
+from ._adapters import delete_all, fitted, shared_client, unknown_arguments
 from ._blocking import Client
-from ._client import AsyncClient
 
 # Enough for the failure of a node. The client's own default would let gunicorn kill a worker that waits twice.
 _TIMEOUT = 5.0
@@ -35,10 +33,8 @@ class MksStorage(Storage):
         addresses, _, keyspace = place.partition("/")
         defaults = {"addresses": addresses or None, "keyspace": keyspace.strip("/") or "limits", "timeout": _TIMEOUT}
         self._arguments = defaults | options
-        try:
-            inspect.signature(AsyncClient).bind(**self._arguments)
-        except TypeError as error:
-            raise ConfigurationError(f"the storage options must be arguments of Client, but it {error}") from None
+        if unknown := unknown_arguments(options):
+            raise ConfigurationError(f"the storage options must be arguments of Client, which has no {unknown}")
 
     @property
     def _client(self) -> Client:
@@ -49,13 +45,13 @@ class MksStorage(Storage):
         return errors.Error
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._client.counter(_PREFIX + key).hit(expiry, amount).count
+        return self._client.counter(fitted(_PREFIX + key)).hit(expiry, amount).count
 
     def get(self, key: str) -> int:
-        return self._client.counter(_PREFIX + key).value()
+        return self._client.counter(fitted(_PREFIX + key)).value()
 
     def get_expiry(self, key: str) -> float:
-        expires = self._client.counter(_PREFIX + key).hits().expires
+        expires = self._client.counter(fitted(_PREFIX + key)).hits().expires
         return expires.timestamp() if expires else time.time()
 
     def check(self) -> bool:
@@ -70,4 +66,4 @@ class MksStorage(Storage):
         return delete_all(self._client, self._client.scan(prefix=_PREFIX, values=False))
 
     def clear(self, key: str) -> None:
-        self._client.delete(_PREFIX + key)
+        self._client.delete(fitted(_PREFIX + key))

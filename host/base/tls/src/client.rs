@@ -1,7 +1,7 @@
 //! The client side of TLS for gRPC connections.
 
 use crate::error::{Error, explain_connect};
-use crate::pem::{Identity, Roots, provider};
+use crate::pem::{Identity, provider, trusted_roots};
 use crate::stream::{Stream, buffered};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
@@ -19,8 +19,10 @@ pub(crate) const H2: &[u8] = b"h2";
 /// TLS for a client. It checks that a node's certificate has the host that the client connects to.
 #[derive(Clone, Debug)]
 pub struct ClientTls {
-    ca: PathBuf,
+    /// `None`: the CAs of the system.
+    ca: Option<PathBuf>,
     identity: Option<Identity>,
+    may_key_be_open: bool,
 }
 
 impl ClientTls {
@@ -29,16 +31,25 @@ impl ClientTls {
     /// # Errors
     /// When a file can't be used now.
     pub fn new(ca: PathBuf, identity: Option<Identity>) -> Result<Self, Error> {
-        let tls = Self { ca, identity };
+        let tls = Self { ca: Some(ca), identity, may_key_be_open: false };
+        tls.load().map(|_| tls)
+    }
+
+    /// Like [`Self::new`], for a library in another program. As other TLS libraries do, it trusts the CAs of the system
+    /// if `ca` is `None`, and leaves the permissions of the key to that program.
+    ///
+    /// # Errors
+    /// When a file can't be used now.
+    pub fn embedded(ca: Option<PathBuf>, identity: Option<Identity>) -> Result<Self, Error> {
+        let tls = Self { ca, identity, may_key_be_open: true };
         tls.load().map(|_| tls)
     }
 
     fn load(&self) -> Result<Arc<ClientConfig>, Error> {
-        let builder = builder().with_root_certificates(Roots::read(&self.ca)?.store);
-        Ok(for_grpc(match &self.identity {
-            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.read()?.0))),
-            None => builder.with_no_client_auth(),
-        }))
+        let builder = builder().with_root_certificates(trusted_roots(self.ca.as_deref())?);
+        let Some(identity) = &self.identity else { return Ok(for_grpc(builder.with_no_client_auth())) };
+        let (key, _) = identity.read_with_key(self.may_key_be_open)?;
+        Ok(for_grpc(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))))
     }
 
     /// Connects to the client port at `HOST:PORT`.

@@ -11,7 +11,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -56,17 +55,32 @@ pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>, Error> {
     Ok(read_chain(path)?.into_iter().map(|(_, certificate)| certificate).collect())
 }
 
-pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    let key = PrivateKeyDer::from_pem_slice(read(path)?.as_bytes()).map_err(|_| {
+fn parse_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_slice(read(path)?.as_bytes()).map_err(|_| {
         Error::file(path, "has no private key. It must be in PEM form and not encrypted: -----BEGIN PRIVATE KEY-----")
-    })?;
-    let mode = path.metadata().map_or(0, |found| found.permissions().mode() & 0o777);
+    })
+}
+
+/// Reads a key that only its owner and its group can read.
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    let key = parse_key(path)?;
+    let mode = mode_of(path);
     // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
     if mode & 0o007 != 0 {
         let problem = format!("is a key that other users can read (mode {mode:03o}); {}", remedy_for_open_key(path));
         return Err(Error::file(path, problem));
     }
     Ok(key)
+}
+
+#[cfg(unix)]
+fn mode_of(path: &Path) -> u32 {
+    path.metadata().map_or(0, |found| std::os::unix::fs::MetadataExt::mode(&found) & 0o777)
+}
+
+#[cfg(not(unix))]
+const fn mode_of(_: &Path) -> u32 {
+    0
 }
 
 /// Certificate authorities that are valid now.
@@ -111,6 +125,19 @@ impl Roots {
     }
 }
 
+/// The CAs in the file `ca`, or else those of the system.
+pub(crate) fn trusted_roots(ca: Option<&Path>) -> Result<Arc<RootCertStore>, Error> {
+    if let Some(ca) = ca {
+        return Ok(Roots::read(ca)?.store);
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(Error::file(Path::new("/etc/ssl/certs"), "has no CAs; the package ca-certificates installs them"));
+    }
+    Ok(Arc::new(roots))
+}
+
 /// The certificate and key files with which a node or a user authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -122,10 +149,16 @@ pub struct Identity {
 
 impl Identity {
     pub(crate) fn read(&self) -> Result<(CertifiedKey, Certificate), Error> {
+        self.read_with_key(false)
+    }
+
+    /// `may_be_open` accepts a key that other users can read.
+    pub(crate) fn read_with_key(&self, may_be_open: bool) -> Result<(CertifiedKey, Certificate), Error> {
         let (chain, mut certificates): (Vec<_>, Vec<_>) = read_chain(&self.cert)?.into_iter().unzip();
         let certificate = certificates.swap_remove(0);
         certificate.check_time().map_err(|problem| Error::file(&self.cert, problem))?;
-        match CertifiedKey::from_der(chain, read_key(&self.key)?, &provider()) {
+        let key = if may_be_open { parse_key(&self.key) } else { read_key(&self.key) };
+        match CertifiedKey::from_der(chain, key?, &provider()) {
             Ok(key) => Ok((key, certificate)),
             Err(rustls::Error::InconsistentKeys(_)) => Err(self.mismatch()),
             Err(rustls::Error::General(_)) => {

@@ -2,7 +2,7 @@
 
 use crate::client::builder;
 use crate::error::Error;
-use crate::pem::Roots;
+use crate::pem::trusted_roots;
 use rustls::{ClientConfig, RootCertStore};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ impl WebTls {
     /// # Errors
     /// When there is no usable CA.
     pub fn new(ca: Option<&Path>) -> Result<Self, Error> {
-        let roots = ca.map_or_else(system_roots, |ca| Roots::read(ca).map(|roots| roots.store))?;
+        let roots = trusted_roots(ca)?;
         Ok(Self::trusting(roots))
     }
 
@@ -36,13 +36,4 @@ impl From<WebTls> for Arc<ClientConfig> {
     fn from(tls: WebTls) -> Self {
         tls.0
     }
-}
-
-fn system_roots() -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        return Err(Error::file(Path::new("/etc/ssl/certs"), "has no CAs; the package ca-certificates installs them"));
-    }
-    Ok(Arc::new(roots))
 }

@@ -5,9 +5,8 @@ use crate::ui::terminal::shell_word;
 use crate::ui::units;
 use bytes::Bytes;
 use clap::Args;
-use mks_client::{Client, Durability, Error, durability, duration, if_absent, if_present, if_revision};
-use mks_logic::coordinator::retry::made_ms;
-use mks_proto::v1::{Condition, Key, KeyspaceDefinition, ReadOptions, WriteOptions};
+use mks_client::{Client, Durability, durability, duration, if_absent, if_present, if_revision};
+use mks_proto::v1::{Condition, Key, ReadOptions, WriteOptions};
 use std::time::Duration;
 
 /// The key that a command reads or changes.
@@ -137,25 +136,10 @@ impl WriteArgs {
         }
     }
 
-    /// The options of a write of `key` that nodes may deduplicate. A script repeats its command unchanged, so a request
-    /// id marks a possible retry. Only a causal keyspace can use that mark on an id without a time.
-    pub(super) async fn deduplicated(
-        &self,
-        (client, key): (&Client, &KeyArgs),
-        ttl: Option<Duration>,
-        context: Option<&Bytes>,
-    ) -> Result<WriteOptions, Error> {
-        let is_causal = |keyspace: KeyspaceDefinition| keyspace.name == key.keyspace && keyspace.causal();
-        let retried = match self.request_id.map(u128::from_be_bytes) {
-            None => false,
-            Some(id) if self.retried || made_ms(id).is_some() => true,
-            Some(_) => client.list_keyspaces().await?.into_iter().filter_map(|listed| listed.keyspace).any(is_causal),
-        };
-        Ok(WriteOptions {
-            retried,
-            may_be_first: self.request_id.is_some() && !self.retried,
-            ..self.options(ttl, context)
-        })
+    /// The options of a write that nodes may deduplicate. A script repeats its command unchanged, so a request id marks
+    /// a possible retry.
+    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
+        WriteOptions { may_be_first: self.request_id.is_some() && !self.retried, ..self.options(ttl, context) }
     }
 
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {

@@ -62,7 +62,7 @@ fn bound(text: &str) -> Result<Bytes, &'static str> {
 
 pub(crate) async fn delete(client: &Client, args: &DeleteArgs, output: &Output) -> Result<(), Failure> {
     let key = Some(args.key.key());
-    let options = Some(args.write.deduplicated((client, &args.key), None, args.context.context.as_ref()).await?);
+    let options = Some(args.write.deduplicated(None, args.context.context.as_ref()));
     let ManyArgs { all, prefix, start, end } = args.many.clone();
     if all || prefix.is_some() || start.is_some() || end.is_some() {
         let request = DeleteRangeRequest { key, all, prefix, start, end, options, ..DeleteRangeRequest::default() };

@@ -73,7 +73,7 @@ pub(super) fn input(file: Option<&Path>, text: Option<&str>) -> Result<Bytes, Fa
 }
 
 pub(crate) async fn put(client: &Client, args: &PutArgs, output: &Output) -> Result<(), Failure> {
-    let options = Some(args.write.deduplicated((client, &args.key), args.ttl, args.context.context.as_ref()).await?);
+    let options = Some(args.write.deduplicated(args.ttl, args.context.context.as_ref()));
     let request =
         PutRequest { key: Some(args.key.key()), value: input(args.file.as_deref(), args.value.as_deref())?, options };
     let client = args.repeat.client(client);

@@ -30,7 +30,7 @@ pub(crate) struct TouchArgs {
 }
 
 pub(crate) async fn touch(client: &Client, args: &TouchArgs, output: &Output) -> Result<(), Failure> {
-    let options = Some(args.write.deduplicated((client, &args.key), args.ttl, None).await?);
+    let options = Some(args.write.deduplicated(args.ttl, None));
     let request = TouchRequest { key: Some(args.key.key()), options, condition: args.if_revision.map(if_revision) };
     let touched = args.repeat.client(client).touch(request).await?;
     report_write(&touched.ok_or(Failure::NotFound)?, output)

@@ -92,7 +92,7 @@ impl OperationArgs {
         condition: Option<Condition>,
         question: Option<Bytes>,
     ) -> Result<ApplyResponse, Error> {
-        let options = Some(self.common.deduplicated((client, key), self.ttl, None).await?);
+        let options = Some(self.common.deduplicated(self.ttl, None));
         let apply = ApplyRequest { key: Some(key.key()), operation, options };
         match (condition, question) {
             (condition, question) if self.keep_ttl => {

@@ -7,7 +7,7 @@ use super::boot_clock::now;
 use crate::client::Client;
 use crate::error::Error;
 use crate::message::request::{delete_if_request, get_request, if_absent, if_revision};
-use crate::message::request_id::request_id;
+use crate::message::request_id::{random, request_id};
 use bytes::Bytes;
 use mks_proto::v1::{ErrorDetail, Key, PutIfRequest, PutRequest, Version, WriteOptions, WriteResponse};
 use std::sync::Arc;
@@ -223,11 +223,6 @@ fn invalid_ttl(problem: &str) -> Error {
 pub(crate) fn client_error(code: Code, reason: &str, message: String) -> Error {
     let reason = reason.to_owned();
     Error::Refused(Box::new(ErrorDetail { code: code as u32, reason, message, ..ErrorDetail::default() }))
-}
-
-/// 64 random bits, which are the last ones of a new request id.
-fn random() -> u64 {
-    request_id().last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// The value of a lock: this process, its machine, and a random id of the acquisition.

@@ -55,6 +55,34 @@ impl Validity {
     }
 }
 
+/// Shows whether a [`Lock`] is still held, to other tasks than its owner. A loss that it shows is still an error of
+/// [`Lock::release`].
+#[derive(Clone, Debug)]
+pub struct LockWatch(watch::Receiver<Validity>);
+
+impl LockWatch {
+    /// How long the lock stays valid without a further renewal. Zero: the lock is lost or released.
+    #[must_use]
+    pub fn remaining(&self) -> Duration {
+        self.0.borrow().remaining()
+    }
+
+    /// Waits until at most `notice` remains of the lock.
+    pub async fn expiring(&self, notice: Duration) -> LockLost {
+        let mut validity = self.0.clone();
+        loop {
+            let until = validity.borrow_and_update().until;
+            if self.remaining() <= notice {
+                return validity.borrow().reason.clone();
+            }
+            tokio::select! {
+                Ok(()) = validity.changed() => {}
+                () = sleep_until(until.saturating_sub(notice)) => {}
+            }
+        }
+    }
+}
+
 /// A lock that this client holds. A background task renews it until it is released, dropped or lost.
 ///
 /// A holder can be paused just after it has checked the lock. So pass [`Self::fencing_token`] with each change to the
@@ -88,6 +116,7 @@ impl Lock {
                 // The holder of a lost lock may still be stopping its work, so do not free the lock before it says so.
                 () = renew(&mut lease, &sender) => drop(released.await),
             }
+            sender.send_modify(|validity| validity.until = Duration::ZERO);
             lease.release().await
         });
         Self { fencing_token, margin, validity, is_loss_known: AtomicBool::new(false), held, task }
@@ -121,17 +150,15 @@ impl Lock {
 
     /// Waits until the lock is lost, or at most `notice` remains of it. For work that needs time to stop.
     pub async fn expiring(&self, notice: Duration) -> LockLost {
-        let mut validity = self.validity.clone();
-        loop {
-            let until = validity.borrow_and_update().until;
-            if self.remaining() <= notice {
-                return validity.borrow().reason.clone();
-            }
-            tokio::select! {
-                Ok(()) = validity.changed() => {}
-                () = sleep_until(until.saturating_sub(notice)) => {}
-            }
-        }
+        let reason = self.watch().expiring(notice).await;
+        self.is_loss_known.fetch_or(self.validity.borrow().remaining().is_zero(), Ordering::Relaxed);
+        reason
+    }
+
+    /// A view of this lock that does not keep it held.
+    #[must_use]
+    pub fn watch(&self) -> LockWatch {
+        LockWatch(self.validity.clone())
     }
 
     /// Frees the lock for other clients. If another client holds it by now, this changes nothing. If the future is
@@ -243,20 +270,32 @@ impl Client {
     /// # Errors
     /// As for [`Self::try_lock`]. Once the client waits, it tolerates an unavailable cluster for the time `ttl`.
     pub async fn lock(&self, key: Key, ttl: Duration) -> Result<Lock, Error> {
-        let mut backoff = BACKOFF;
+        loop {
+            if let Some(lock) = self.lock_within(key.clone(), ttl, Duration::MAX).await? {
+                return Ok(lock);
+            }
+        }
+    }
+
+    /// Like [`Self::lock`], but returns `None` if another client still holds the lock after the time `wait`.
+    ///
+    /// # Errors
+    /// As for [`Self::lock`].
+    pub async fn lock_within(&self, key: Key, ttl: Duration, wait: Duration) -> Result<Option<Lock>, Error> {
+        let (mut backoff, end) = (BACKOFF, now().saturating_add(wait));
         let mut answered = None;
         loop {
             match self.try_lock(key.clone(), ttl).await {
-                Ok(Some(lock)) => return Ok(lock),
-                Ok(None) => answered = Some(now()),
+                Ok(None) if now() < end => answered = Some(now()),
+                Ok(lock) => return Ok(lock),
                 Err(error) => {
                     let may_pass = error.is_transient() || error.may_have_happened();
-                    if !may_pass || answered.is_none_or(|answered| now() > answered + ttl) {
+                    if !may_pass || answered.is_none_or(|answered| now() > end.min(answered + ttl)) {
                         return Err(error);
                     }
                 }
             }
-            sleep(with_jitter(backoff.next_pause())).await;
+            sleep(with_jitter(backoff.next_pause()).min(end.saturating_sub(now()))).await;
         }
     }
 
@@ -277,6 +316,14 @@ impl Client {
     /// failed. Call it before the runtime ends, if a [`Lock`] or a wait for one was dropped.
     pub async fn wait_for_releases(&self) {
         self.leases.closed().await;
+    }
+
+    /// Returns a clone whose [`Self::wait_for_releases`] waits only for the locks of that clone.
+    #[must_use]
+    pub fn with_own_locks(&self) -> Self {
+        let mut client = self.clone();
+        client.leases = watch::Sender::new(());
+        client
     }
 }
 

@@ -1,8 +1,8 @@
 //! Generates request ids, by which nodes deduplicate retries.
 
 use bytes::Bytes;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
+use uuid::{Builder, Uuid, Variant, Version};
 
 /// Returns a new request id, a `UUIDv7` (RFC 9562). A replica uses its timestamp to decide whether it could have seen
 /// the request before.
@@ -11,8 +11,16 @@ pub fn request_id() -> Bytes {
     Bytes::copy_from_slice(&request_id_at(unix_ms()))
 }
 
+/// Each id takes new bits from the system, because a forked child would repeat those of a generator in this process.
 pub(crate) fn request_id_at(unix_ms: u64) -> [u8; 16] {
-    uuid(unix_ms.into(), random()).to_be_bytes()
+    let [_, _, _, _, _, _, random @ ..] = Uuid::new_v4().into_bytes();
+    Builder::from_unix_timestamp_millis(unix_ms, &random).into_uuid().into_bytes()
+}
+
+/// Whether a request id is a `UUIDv7`.
+pub(crate) fn has_time(id: &[u8]) -> bool {
+    Uuid::from_slice(id)
+        .is_ok_and(|id| id.get_version() == Some(Version::SortRand) && id.get_variant() == Variant::RFC4122)
 }
 
 /// The time in a `UUIDv7`, in Unix milliseconds.
@@ -26,18 +34,10 @@ pub(crate) fn unix_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns 128 random bits, taken from the random seeds of the standard library's hashers.
-pub(crate) fn random() -> u128 {
-    let half = || u128::from(RandomState::new().build_hasher().finish());
-    half() << 64 | half()
-}
-
-/// Builds a `UUIDv7`: 48 bits of Unix milliseconds, then random bits except for the version and the variant.
-const fn uuid(unix_ms: u128, random: u128) -> u128 {
-    let version = 7 << 76;
-    let variant = 2 << 62;
-    let random = random & ((1 << 80) - 1) & !(0xF << 76) & !(3 << 62);
-    unix_ms << 80 | version | variant | random
+/// Returns 64 random bits.
+pub(crate) fn random() -> u64 {
+    let (high, low) = Uuid::new_v4().as_u64_pair();
+    high ^ low
 }
 
 #[cfg(test)]
@@ -46,10 +46,8 @@ mod tests {
 
     #[test]
     fn a_request_id_is_a_uuid_of_version_7() {
-        assert_eq!(uuid(0x017F_22E2_79B0, u128::MAX), 0x017F_22E2_79B0_7FFF_BFFF_FFFF_FFFF_FFFF);
-        assert_eq!(uuid(1, 0), 0x0000_0000_0001_7000_8000_0000_0000_0000);
         assert_eq!(made_ms(&request_id_at(0x017F_22E2_79B0)), 0x017F_22E2_79B0);
-        assert_ne!(request_id(), request_id());
-        assert_eq!(request_id().len(), 16);
+        assert_ne!(request_id_at(1), request_id_at(1));
+        assert!(has_time(&request_id()) && !has_time(Uuid::new_v4().as_bytes()) && !has_time(b"short"));
     }
 }

@@ -4,17 +4,19 @@
 //! that level, and the client asks for the kind of the keyspace only if the node answers `NOT_UPGRADED`.
 
 use super::remainder::Remainder;
-use crate::choice::Plan;
 use crate::client::Client;
 use crate::error::{NOT_UPGRADED, OUTCOME_UNKNOWN, detail_of, may_have_happened};
-use crate::keyspace_kind::has_receipts;
+use crate::keyspaces::kind::has_receipts;
 use crate::message::request_id::made_ms;
+use crate::transport::budget::Retries;
 use crate::transport::credentials::Channel;
-use crate::transport::link::{link_to, send_over};
+use crate::transport::link::{Link, link_to, send_over};
 use crate::transport::operation::write_options;
+use crate::transport::routes::KeyspaceKind;
 use mks_proto::v1::WriteOptions;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
+use std::time::Duration;
 use tonic::{Response, Status};
 
 /// From this level on, a plain write takes effect at most once.
@@ -26,6 +28,25 @@ const AMPLE_DEADLINE_MS: u64 = 5_000;
 
 /// The address of a node, and the connection to it.
 pub(crate) type Node<'a> = (&'a str, Channel);
+
+/// An operation with the nodes that were chosen for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan<'a> {
+    pub(crate) operation: &'a Operation,
+    pub(crate) deadline: Option<Duration>,
+    pub(crate) links: &'a [&'a Link],
+    pub(crate) retries: &'a Retries<'a>,
+    /// The request id, if the caller has chosen it.
+    pub(crate) caller_id: Option<&'a [u8]>,
+    /// `None` if the client does not know it.
+    pub(crate) kind: Option<KeyspaceKind>,
+    /// Whether this is a write whose keyspace may be neither linearizable nor causal.
+    pub(crate) may_be_plain: bool,
+    /// Whether only the failure of a silent node calls for another attempt. A plugin may just need its time.
+    pub(crate) keeps_slow_node: bool,
+    /// Whether this is a write that may be sent again as a new one.
+    pub(crate) is_idempotent: bool,
+}
 
 impl Client {
     /// `is_retry`: an earlier attempt of this call may have taken effect.

@@ -8,33 +8,33 @@
 //! rejection with the key.
 
 mod remainder;
+mod outcomes;
 mod attempt;
 
-use crate::choice::Plan;
-use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
-use crate::error::{
-    Attempt, CLIENT_CLOCK, CONDITION_FAILED, Change, Error, NOT_UPGRADED, OUTCOME_UNKNOWN, allows_failover,
-    is_unfinished, may_have_happened,
-};
+pub(crate) use attempt::Plan;
+
+use crate::client::Client;
+use crate::error::{CLIENT_CLOCK, Error, allows_failover, is_unfinished};
 use crate::transport::budget::Strain;
 use crate::transport::clock::Stamp;
-use crate::transport::connect::{NodeSearch, is_connection_lost};
+use crate::transport::connect::NodeSearch;
 use crate::transport::link::{Link, error_of, link_to};
-use crate::transport::operation::{mismatch, write_options};
+use crate::transport::operation::{is_read, mismatch, write_options};
+use crate::transport::routes::KeyspaceKind;
 use crate::transport::speed::State;
 use attempt::{Node, RETRY_HOLD_MS};
 use futures_util::FutureExt as _;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
-use mks_proto::v1::batch_result::Result as ItemResult;
+use mks_proto::v1::ErrorDetail;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{BatchResponse, BatchResult, ErrorDetail};
+use outcomes::{AttemptOutcomes, OPERATION_REFUSED, unknown_outcome};
 use remainder::Remainder;
-use std::future::Pending;
+use std::future::{Pending, pending};
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// If a node has not answered after this time, the client also asks the next one.
 const OVERLAP_AFTER: Duration = Duration::from_secs(1);
@@ -42,159 +42,6 @@ const OVERLAP_AFTER: Duration = Duration::from_secs(1);
 const OVERLAP_PER_BYTE: Duration = Duration::from_micros(2);
 /// An overlap that the retry budget has refused is considered again after this time.
 const OVERLAP_RETRY_AFTER: Duration = Duration::from_millis(250);
-/// The maximum number of attempts, not counting those that a node declined without doing anything.
-const ATTEMPTS_MAX: usize = 3;
-
-/// What the attempts of one operation have shown so far.
-#[derive(Debug, Default)]
-struct AttemptOutcomes {
-    is_write: bool,
-    /// The number of attempts that were sent, except those that a node declined without doing anything.
-    sent: usize,
-    /// The number of attempts that wait for an answer.
-    running: usize,
-    /// Whether a node has answered a retry in a way that all further ones would get too.
-    is_retry_futile: bool,
-    /// The error of the latest attempt whose outcome is unknown.
-    unknown: Option<Error>,
-    /// A rejection that came while another attempt could still take effect.
-    rejected: Option<Error>,
-    /// The results of a batch so far, and for each of them whether it is final.
-    batch: Option<(BatchResponse, Vec<bool>)>,
-    tries: Vec<Attempt>,
-}
-
-impl AttemptOutcomes {
-    const fn may_send(&self) -> bool {
-        self.sent == 0 || self.sent < ATTEMPTS_MAX && !self.is_retry_futile
-    }
-
-    const fn attempt_began(&mut self) {
-        self.sent += 1;
-        self.running += 1;
-    }
-
-    /// Handles the end of an attempt. `result` is `None` if the node was silent for the time `waited`. Returns the
-    /// result of the operation if no further attempt is needed.
-    fn attempt_ended(
-        &mut self,
-        address: &str,
-        is_retry: bool,
-        result: Option<Result<Answer, Status>>,
-        waited: Duration,
-    ) -> Option<Result<Answer, Error>> {
-        self.running -= 1;
-        let status = match result {
-            Some(Ok(answer)) => return self.answered(Ok(answer), is_retry),
-            Some(Err(status)) => Some(status),
-            None => None,
-        };
-        if let Some(attempt) = status.as_ref().and_then(|status| failover_attempt(address, status)) {
-            self.sent -= 1;
-            self.tries.push(attempt);
-            return self.rejected.is_some().then(|| self.end_if_idle()).flatten();
-        }
-        if let Some(status) = status.as_ref().filter(|status| !is_connection_lost(status)) {
-            return self.answered(Err(status.clone().into()), is_retry);
-        }
-        let (attempt, error) = unanswered(address, status.as_ref(), waited, Change::Data);
-        self.tries.push(attempt);
-        if self.is_write && self.unknown.as_ref().is_none_or(|earlier| earlier.reason() != OUTCOME_UNKNOWN) {
-            self.unknown = Some(error);
-        }
-        None
-    }
-
-    /// Handles a node's answer. Returns the result of the operation if no further attempt is needed.
-    fn answered(&mut self, answer: Result<Answer, Error>, is_retry: bool) -> Option<Result<Answer, Error>> {
-        match answer {
-            Ok(Answer::Batch(batch)) => {
-                let is_unfinished = batch.results.iter().any(|item| is_unfinished_item(item, is_retry));
-                match (self.merge(batch, is_retry), is_unfinished) {
-                    (true, _) => Some(self.end()),
-                    (false, true) => None,
-                    (false, false) => self.end_if_idle(),
-                }
-            }
-            Ok(answer) => Some(Ok(answer)),
-            Err(error) if error.may_have_happened() => {
-                let may_help = error.is_transient();
-                self.is_retry_futile |= error.reason() == OUTCOME_UNKNOWN;
-                self.unknown = Some(error);
-                if may_help { None } else { self.end_if_idle() }
-            }
-            Err(error) if self.is_write && is_retry && error.reason() == NOT_UPGRADED => {
-                self.sent -= 1;
-                self.is_retry_futile = true;
-                None
-            }
-            Err(error) if !self.is_write || is_retry && error.detail().is_some_and(is_recorded) => Some(Err(error)),
-            Err(error) => {
-                self.rejected = Some(error);
-                self.end_if_idle()
-            }
-        }
-    }
-
-    /// Adds an attempt's results to those of a batch. Returns true if all items now have a final result.
-    fn merge(&mut self, mut batch: BatchResponse, is_retry: bool) -> bool {
-        let is_final = |item: &BatchResult| error_of(item).is_none_or(|detail| is_retry && is_recorded(detail));
-        let mut finals: Vec<bool> = batch.results.iter().map(is_final).collect();
-        if let Some((earlier, earlier_finals)) = self.batch.take() {
-            let earlier = earlier.results.into_iter().zip(earlier_finals);
-            for ((item, is_final), (earlier, was_final)) in batch.results.iter_mut().zip(&mut finals).zip(earlier) {
-                if was_final {
-                    *item = earlier;
-                    *is_final = true;
-                }
-            }
-        }
-        let is_complete = !finals.contains(&false);
-        self.batch = Some((batch, finals));
-        is_complete
-    }
-
-    fn end_if_idle(&mut self) -> Option<Result<Answer, Error>> {
-        (self.running == 0).then(|| self.end())
-    }
-
-    /// The result of the operation if no further answer arrives.
-    fn end(&mut self) -> Result<Answer, Error> {
-        let Some((mut batch, finals)) = self.batch.take() else {
-            let error = self.unknown.take().or(self.rejected.take());
-            return Err(error.unwrap_or_else(|| no_node(std::mem::take(&mut self.tries))));
-        };
-        let open = batch.results.iter_mut().zip(finals).filter(|(_, is_final)| !is_final && self.sent > 1);
-        for (item, _) in open {
-            if let Some(ItemResult::Error(detail)) = &mut item.result
-                && !may_have_happened(detail)
-            {
-                let ErrorDetail { reason, .. } = detail;
-                let message = format!(
-                    "one attempt to write this item failed with {reason}, but another attempt may have written it. \
-                     Read the key, or send the batch again with the same request id"
-                );
-                *detail = unknown_outcome(message);
-            }
-        }
-        Ok(Answer::Batch(batch))
-    }
-}
-
-/// The error of an item that may have been written, although no node has said so.
-fn unknown_outcome(message: String) -> ErrorDetail {
-    ErrorDetail { code: Code::DeadlineExceeded as u32, reason: "TIMEOUT".to_owned(), message, ..ErrorDetail::default() }
-}
-
-/// Whether a node records this rejection of a retry, so that no other attempt of the write can succeed afterwards.
-fn is_recorded(detail: &ErrorDetail) -> bool {
-    matches!(detail.reason.as_str(), CONDITION_FAILED | "OPERATION_REFUSED")
-}
-
-/// After a retry, even a refusal leaves open what the earlier attempt has done.
-fn is_unfinished_item(item: &BatchResult, is_retry: bool) -> bool {
-    error_of(item).is_some_and(|detail| is_unfinished(detail) || is_retry && allows_failover(detail))
-}
 
 fn strain_of(result: &Result<Answer, Status>) -> Option<Strain> {
     match result {
@@ -204,14 +51,37 @@ fn strain_of(result: &Result<Answer, Status>) -> Option<Strain> {
     }
 }
 
-/// The attempts of one operation.
+/// What the rounds of one operation have sent and learned.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// The stamp of a write whose caller has given no request id.
+    stamp: Stamp,
+    outcomes: AttemptOutcomes,
+}
+
+impl History {
+    /// Whether an attempt may have taken effect.
+    pub(crate) const fn has_sent(&self) -> bool {
+        self.outcomes.sent > 0
+    }
+
+    /// The error that a further round would have to overcome. `None` if the round's `result` is final.
+    pub(crate) fn obstacle(&self, result: &Result<Answer, Error>) -> Option<Error> {
+        self.outcomes.obstacle(result)
+    }
+
+    pub(crate) const fn request_id(&self) -> &[u8] {
+        self.stamp.id()
+    }
+}
+
+/// The attempts of one round.
 #[derive(Debug)]
 struct Attempts<'a> {
     client: &'a Client,
     plan: Plan<'a>,
-    /// The stamp of a write whose caller has given no request id.
-    stamp: Stamp,
-    outcomes: AttemptOutcomes,
+    stamp: &'a mut Stamp,
+    outcomes: &'a mut AttemptOutcomes,
     /// How the latest attempt has ended, until the next one is paid for.
     strain: Option<Strain>,
 }
@@ -225,7 +95,7 @@ impl<'a> Attempts<'a> {
         if let Some(options) = write_options(&mut operation).filter(|options| options.request_id.is_empty()) {
             // Nodes take an old id for that of a retry, so it is made after all waits for a node.
             if !is_retry {
-                self.stamp = self.client.clock.stamp();
+                *self.stamp = self.client.clock.stamp();
             }
             self.stamp.put_into(options);
         }
@@ -248,7 +118,20 @@ impl<'a> Attempts<'a> {
         }
         self.strain = result.as_ref().and_then(strain_of);
         self.client.budget.note(self.strain);
-        self.outcomes.attempt_ended(address, is_retry, result, timeout_of(self.plan.deadline) + self.hold(is_retry))
+        self.outcomes.attempt_ended(address, is_retry, result, self.wait_for(is_retry))
+    }
+
+    /// How long the client waits for the answer to an attempt, if the call has that much time.
+    fn wait_for(&self, is_retry: bool) -> Duration {
+        self.client.wait_for(self.plan.deadline) + self.hold(is_retry)
+    }
+
+    /// Asks for the kind of the keyspace, if that decides whether the refusal of a retry is final.
+    async fn learn_kind(&mut self, result: Option<&Result<Answer, Status>>) {
+        let detail = result.and_then(|result| mks_proto::detail_of(result.as_ref().err()?));
+        if self.plan.kind.is_none() && detail.is_some_and(|detail| detail.reason == OPERATION_REFUSED) {
+            self.outcomes.is_plain = !self.client.is_linearizable(self.plan.operation).await;
+        }
     }
 
     /// The time for which a node may hold an attempt before it begins.
@@ -262,30 +145,29 @@ impl<'a> Attempts<'a> {
         OVERLAP_AFTER + self.hold(is_retry) + OVERLAP_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
-    /// Asks the further nodes of `search`. `silent` is a first attempt that has run for [`OVERLAP_AFTER`].
+    /// Asks the further nodes of `search`. `silent` is the round's first attempt, which has run for [`OVERLAP_AFTER`].
     async fn resend(
         mut self,
         mut search: NodeSearch<'a>,
-        silent: Option<(Node<'a>, Pin<&mut impl Future<Output = Result<Answer, Status>>>)>,
+        silent: Option<(Node<'a>, bool, Pin<&mut impl Future<Output = Result<Answer, Status>>>)>,
     ) -> Result<Answer, Error> {
         let Self { client, plan, .. } = self;
-        let waited = timeout_of(plan.deadline);
         let mut has_nodes = search.has_more();
         self.outcomes.tries.append(&mut search.tries);
         // As a stream, the search keeps its progress when an answer interrupts it.
         let mut nodes = pin!(stream::unfold(search, |mut search| async move {
-            let node = search.next(client.credentials()).await;
+            let node = search.next(&client.dialer, plan.retries.end).await;
             Some(((node, std::mem::take(&mut search.tries), search.has_more()), search))
         }));
         let mut running = FuturesUnordered::new();
         let mut send_at = None;
-        // The node of the latest attempt, until any attempt ends.
+        // The link of the latest attempt, if it has one, until any attempt ends.
         let mut awaited = None;
-        if let Some((node, attempt)) = silent {
-            awaited = link_to(plan.links, node.0);
-            let rest = timeout(waited.saturating_sub(OVERLAP_AFTER), attempt);
-            running.push(async move { (node, false, rest.await.ok()) }.left_future());
-            send_at = Some(Instant::now() + self.overlap_after(false).saturating_sub(OVERLAP_AFTER));
+        if let Some((node, is_retry, attempt)) = silent {
+            awaited = Some(link_to(plan.links, node.0));
+            let rest = timeout(plan.retries.limit(self.wait_for(is_retry).saturating_sub(OVERLAP_AFTER)), attempt);
+            running.push(async move { (node, is_retry, rest.await.ok()) }.left_future());
+            send_at = Some(Instant::now() + self.overlap_after(is_retry).saturating_sub(OVERLAP_AFTER));
         }
         loop {
             if has_nodes
@@ -296,17 +178,20 @@ impl<'a> Attempts<'a> {
                 send_at = plan.retries.pause_after(strain, now).map(|pause| now + pause);
                 has_nodes = send_at.is_some();
             }
-            let may_send = has_nodes && self.outcomes.may_send();
+            let may_send = has_nodes && self.outcomes.may_send() && plan.retries.has_time();
             if !may_send && running.is_empty() {
                 return self.outcomes.end().map_err(|error| client.explain(error));
             }
             let next_node = async {
-                client.wait_to_send(send_at, awaited).await;
+                client.wait_to_send(send_at, awaited, plan.keeps_slow_node).await;
                 nodes.next().await.unwrap_or_default()
             };
             tokio::select! {
                 biased;
                 Some((node, is_retry, result)) = running.next() => {
+                    if is_retry {
+                        self.learn_kind(result.as_ref()).await;
+                    }
                     if let Some(result) = self.end(node, is_retry, result) {
                         return result;
                     }
@@ -315,10 +200,10 @@ impl<'a> Attempts<'a> {
                 (node, tries, has_more) = next_node, if may_send => {
                     self.outcomes.tries.extend(tries);
                     has_nodes = has_more;
-                    let Some(node) = node else { continue };
-                    awaited = link_to(plan.links, node.0);
+                    let Some(node) = node.filter(|_| plan.retries.has_time()) else { continue };
+                    awaited = Some(link_to(plan.links, node.0));
                     let (operation, is_retry) = self.begin();
-                    let limit = waited + self.hold(is_retry);
+                    let limit = plan.retries.limit(self.wait_for(is_retry));
                     let attempt = async move {
                         let result = timeout(limit, client.attempt(plan, &node, operation, is_retry)).await.ok();
                         (node, is_retry, result)
@@ -337,17 +222,22 @@ fn is_final_refusal(detail: &ErrorDetail) -> bool {
 }
 
 impl Client {
-    /// Waits until the next attempt is due. `awaited` is a node that has not yet answered an earlier attempt.
-    async fn wait_to_send(&self, at: Option<Instant>, awaited: Option<&Link>) {
+    /// Waits until the next attempt is due. `awaited` is set while an earlier attempt is unanswered, and has its link.
+    async fn wait_to_send(&self, at: Option<Instant>, awaited: Option<Option<&Link>>, keeps_slow_node: bool) {
         if let Some(at) = at {
             sleep_until(at).await;
         }
-        let Some(link) = awaited else { return };
+        let link = match awaited {
+            Some(Some(link)) => link,
+            Some(None) if keeps_slow_node => pending().await,
+            _ => return,
+        };
         loop {
             let now = Instant::now();
             let estimate = link.estimate(now);
             // Leaving a node that may have frozen, or that is not ready, is a failover, and needs no budget.
-            if estimate.is_suspected || estimate.state != State::Up || self.budget.allows_after_late(now) {
+            let has_failed = estimate.state != State::Up || estimate.is_suspected && !keeps_slow_node;
+            if has_failed || !keeps_slow_node && self.budget.allows_after_late(now) {
                 return;
             }
             link.probe(now);
@@ -355,16 +245,17 @@ impl Client {
         }
     }
 
-    /// Sends a put, a delete, a touch or a batch. What a node refuses for the time of the client's request id is sent
-    /// once more, by then with the node's time.
-    pub(crate) async fn call_write(&self, plan: Plan<'_>) -> Result<Answer, Error> {
-        match self.call_resending(plan, None).await {
-            result if plan.caller_id.is_some() => result,
-            Err(error) if error.reason() == CLIENT_CLOCK => Box::pin(self.call_resending(plan, None)).await,
+    /// Runs `send` for a write. What a node refuses for the time of the client's request id is sent once more, by then
+    /// with the node's time.
+    pub(crate) async fn with_corrected_clock<F: Future<Output = Result<Answer, Error>>>(
+        operation: &Operation,
+        send: impl Fn(Operation) -> F,
+    ) -> Result<Answer, Error> {
+        match send(operation.clone()).await {
+            Err(error) if error.reason() == CLIENT_CLOCK => Box::pin(send(operation.clone())).await,
             Ok(Answer::Batch(mut response)) => {
-                if let Some(remainder) = Remainder::of(plan.operation, &response, CLIENT_CLOCK) {
-                    let operation = &remainder.batch(plan.operation.clone(), &response);
-                    match Box::pin(self.call_resending(Plan { operation, ..plan }, None)).await {
+                if let Some(remainder) = Remainder::of(operation, &response, CLIENT_CLOCK) {
+                    match Box::pin(send(remainder.batch(operation.clone(), &response))).await {
                         Ok(Answer::Batch(again)) => remainder.merge(&mut response, again),
                         Ok(_) => return Err(mismatch().into()),
                         Err(error) if remainder.is_whole() => return Err(error),
@@ -383,130 +274,37 @@ impl Client {
         }
     }
 
-    /// Sends an operation to the nodes of its plan, and then to other nodes, until its outcome is known. `earlier` is
-    /// the error of an attempt that the caller has already made, with the request id that the operation has.
+    /// Sends an operation to the nodes of its plan, and then to other nodes, until its outcome is known. That is one
+    /// round, which continues `history`.
     ///
     /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
-    pub(crate) async fn call_resending(&self, plan: Plan<'_>, earlier: Option<Error>) -> Result<Answer, Error> {
-        let is_write = !matches!(plan.operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
-        let sent = usize::from(earlier.is_some());
-        let strain = earlier.as_ref().and_then(Error::detail).and_then(Strain::of);
-        let outcomes = AttemptOutcomes { is_write, sent, unknown: earlier, ..AttemptOutcomes::default() };
-        let mut attempts = Attempts { client: self, plan, stamp: Stamp::default(), outcomes, strain };
+    pub(crate) async fn call_resending(&self, plan: Plan<'_>, history: &mut History) -> Result<Answer, Error> {
+        let History { stamp, outcomes } = history;
+        outcomes.begin_round();
+        (outcomes.is_write, outcomes.is_plain) = (!is_read(plan.operation), plan.kind == Some(KeyspaceKind::Plain));
         let routes = self.routes();
-        let cached = self.cached.get();
-        let open = plan.links.iter().map(|link| (link.address.as_str(), &link.channel));
-        let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
-        let mut search = NodeSearch::new(routes.as_ref().map_or(self.addresses(), |routes| &routes.addresses), open);
-        let Some(node) = (if sent == 0 { search.next(self.credentials()).await } else { None }) else {
-            return Box::pin(attempts.resend(search, None::<(_, Pin<&mut Pending<_>>)>)).await;
+        let mut attempts = Attempts { client: self, plan, stamp, outcomes, strain: None };
+        let mut search = self.search(routes.as_deref(), plan.links);
+        let Some(node) = search.next(&self.dialer, plan.retries.end).await else {
+            return Box::pin(attempts.resend(search, None::<(_, _, Pin<&mut Pending<_>>)>)).await;
         };
         attempts.outcomes.tries = std::mem::take(&mut search.tries);
         // Nearly all operations end with their first attempt, which needs only one timer, and stays off the heap.
-        let (operation, _) = attempts.begin();
-        let mut first = pin!(self.attempt(plan, &node, operation, false));
-        let silent = match timeout(OVERLAP_AFTER, first.as_mut()).await {
-            Ok(result) => match attempts.end(node.clone(), false, Some(result)) {
-                Some(result) => return result,
-                None => None,
-            },
-            Err(_) => Some((node.clone(), first)),
+        let (operation, is_retry) = attempts.begin();
+        let mut first = pin!(self.attempt(plan, &node, operation, is_retry));
+        let limit = plan.retries.limit(OVERLAP_AFTER.min(attempts.wait_for(is_retry)));
+        let silent = match timeout(limit, first.as_mut()).await {
+            Ok(result) => {
+                if is_retry {
+                    Box::pin(attempts.learn_kind(Some(&result))).await;
+                }
+                match attempts.end(node.clone(), is_retry, Some(result)) {
+                    Some(result) => return result,
+                    None => None,
+                }
+            }
+            Err(_) => Some((node.clone(), is_retry, first)),
         };
         Box::pin(attempts.resend(search, silent)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_proto::v1::WriteResponse;
-
-    fn detail(reason: &str) -> ErrorDetail {
-        ErrorDetail { code: Code::Aborted as u32, reason: reason.into(), ..ErrorDetail::default() }
-    }
-
-    /// An attempt's result. "ok" is a success, "lost" a broken connection, and any other word an error reason.
-    fn single(word: &str) -> Result<Answer, Status> {
-        match word {
-            "ok" => Ok(Answer::Written(WriteResponse::default())),
-            "lost" => Err(Status::unavailable("connection reset")),
-            reason => Err(mks_proto::status_of(&detail(reason))),
-        }
-    }
-
-    /// The result of a batch, with one word for each item.
-    fn batch(words: &str) -> Result<Answer, Status> {
-        let item = |word| match word {
-            "ok" => ItemResult::Written(WriteResponse::default()),
-            reason => ItemResult::Error(detail(reason)),
-        };
-        let results = words.split(' ').map(|word| BatchResult { result: Some(item(word)) }).collect();
-        if words == "lost" { single(words) } else { Ok(Answer::Batch(BatchResponse { results, ..Default::default() })) }
-    }
-
-    /// Ends the attempts of a write in order, and returns the write's result in words. With `overlap`, all attempts
-    /// were sent before the first one ended.
-    fn outcome(results: Vec<Result<Answer, Status>>, overlap: bool) -> String {
-        let (count, step) = if overlap { (results.len(), 0) } else { (0, 1) };
-        let mut outcomes =
-            AttemptOutcomes { is_write: true, sent: count, running: count, ..AttemptOutcomes::default() };
-        let ended = results.into_iter().enumerate().find_map(|(attempt, result)| {
-            let is_retry = if overlap { attempt > 0 } else { outcomes.sent > 0 };
-            (outcomes.sent, outcomes.running) = (outcomes.sent + step, outcomes.running + step);
-            outcomes.attempt_ended("a:1", is_retry, Some(result), Duration::ZERO)
-        });
-        match ended.unwrap_or_else(|| outcomes.end()) {
-            Ok(Answer::Batch(batch)) => {
-                let words = batch.results.iter().map(|item| error_of(item).map_or("ok", |detail| &detail.reason));
-                words.collect::<Vec<_>>().join(" ")
-            }
-            Ok(_) => "ok".to_owned(),
-            Err(Error::Lost { .. }) => "lost".to_owned(),
-            Err(error) => error.reason().to_owned(),
-        }
-    }
-
-    #[test]
-    fn a_write_is_resent_until_its_outcome_is_known() {
-        for (attempts, expected) in [
-            ("lost TIMEOUT ok", "ok"),
-            ("CONDITION_FAILED ok", "CONDITION_FAILED"),
-            ("lost CONDITION_FAILED ok", "CONDITION_FAILED"),
-            ("lost OUTCOME_UNKNOWN ok", "OUTCOME_UNKNOWN"),
-            ("lost BUSY RATE_LIMITED", "lost"),
-            ("BUSY INVALID", "INVALID"),
-            ("TIMEOUT NOT_UPGRADED", "TIMEOUT"),
-            ("lost CLIENT_CLOCK", "lost"),
-        ] {
-            assert_eq!(outcome(attempts.split(' ').map(single).collect(), false), expected, "{attempts}");
-        }
-    }
-
-    #[test]
-    fn a_rejection_of_the_first_attempt_is_not_final_while_a_retry_runs() {
-        for (attempts, expected) in [
-            ("CONDITION_FAILED ok", "ok"),
-            ("CONDITION_FAILED lost", "lost"),
-            ("CONDITION_FAILED BUSY", "CONDITION_FAILED"),
-            ("TIMEOUT CONDITION_FAILED ok", "CONDITION_FAILED"),
-            ("lost OUTCOME_UNKNOWN ok", "ok"),
-            ("lost OUTCOME_UNKNOWN lost", "OUTCOME_UNKNOWN"),
-            ("lost NOT_UPGRADED ok", "ok"),
-        ] {
-            assert_eq!(outcome(attempts.split(' ').map(single).collect(), true), expected, "{attempts}");
-        }
-    }
-
-    #[test]
-    fn an_item_of_a_resent_batch_fails_only_if_no_attempt_can_have_written_it() {
-        for (attempts, expected) in [
-            ("ok CONDITION_FAILED BUSY", "ok CONDITION_FAILED BUSY"),
-            ("ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok CONDITION_FAILED"),
-            ("ok TIMEOUT CONDITION_FAILED,lost", "ok TIMEOUT TIMEOUT"),
-            ("lost,ok BUSY CONDITION_FAILED", "ok TIMEOUT CONDITION_FAILED"),
-            ("lost,ok NOT_ADMITTED,ok ok", "ok ok"),
-        ] {
-            assert_eq!(outcome(attempts.split(',').map(batch).collect(), false), expected, "{attempts}");
-        }
     }
 }

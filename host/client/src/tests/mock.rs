@@ -1,9 +1,10 @@
 //! A node that answers requests and health checks as a test tells it to.
 
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
 use mks_proto::PEER_DELAY_HEADER;
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::kv_server::{Kv, KvServer};
+use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{self, ErrorCause, ErrorDetail};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -38,6 +39,8 @@ pub(super) enum Mode {
     FarFromPeers,
     Refuses(&'static str),
     Stopping,
+    /// Serves only unary calls, as some proxies do.
+    PassesNoStream,
     /// Refuses the requests that name this region.
     LacksRegion(&'static str),
 }
@@ -52,6 +55,8 @@ pub(super) struct MockNode {
     script: Arc<Mutex<VecDeque<ErrorDetail>>>,
     /// The options of each put and batch.
     writes: Arc<Mutex<Vec<v1::WriteOptions>>>,
+    /// For each `Kv.Session`: the number of its operations, and whether the client has closed its side.
+    sessions: Arc<Mutex<Vec<(usize, bool)>>>,
 }
 
 impl MockNode {
@@ -64,6 +69,7 @@ impl MockNode {
             requests: Arc::default(),
             script: Arc::default(),
             writes: Arc::default(),
+            sessions: Arc::default(),
         };
         let server =
             Server::builder().add_service(KvServer::new(node.clone())).add_service(HealthServer::new(node.clone()));
@@ -88,6 +94,24 @@ impl MockNode {
 
     pub(super) fn writes(&self) -> Vec<v1::WriteOptions> {
         self.writes.lock().clone()
+    }
+
+    pub(super) fn sessions(&self) -> Vec<(usize, bool)> {
+        self.sessions.lock().clone()
+    }
+
+    /// Answers the operations of a session as writes. A stopping node says so, and refuses them.
+    fn answer(&self, session: usize, request: v1::SessionRequest) -> v1::SessionResponse {
+        self.sessions.lock()[session].0 += request.operations.len();
+        let stopping = *self.mode.borrow() == Mode::Stopping;
+        let result =
+            Some(if stopping { Answer::Error(stopping_detail()) } else { Answer::Written(Default::default()) });
+        let result = |operation: v1::SessionOperation| v1::SessionResult {
+            id: operation.id,
+            result: result.clone(),
+            ..Default::default()
+        };
+        v1::SessionResponse { results: request.operations.into_iter().map(result).collect(), stopping, welcome: None }
     }
 
     /// The number of requests that have arrived, without health checks.
@@ -122,13 +146,7 @@ impl MockNode {
             }));
         }
         if mode == Mode::Stopping {
-            let (code, cause) = (Code::ResourceExhausted as u32, ErrorCause::Stopping.into());
-            return Err(mks_proto::status_of(&ErrorDetail {
-                code,
-                reason: "BUSY".into(),
-                cause,
-                ..Default::default()
-            }));
+            return Err(mks_proto::status_of(&stopping_detail()));
         }
         let Mode::Refuses(reason) = mode else {
             return Ok(Response::new(T::default()));
@@ -136,6 +154,11 @@ impl MockNode {
         let code = Code::Unavailable as u32;
         Err(mks_proto::status_of(&ErrorDetail { code, reason: reason.into(), ..ErrorDetail::default() }))
     }
+}
+
+fn stopping_detail() -> ErrorDetail {
+    let (code, cause) = (Code::ResourceExhausted as u32, ErrorCause::Stopping.into());
+    ErrorDetail { code, reason: "BUSY".into(), cause, ..Default::default() }
 }
 
 fn region_in(request: &str) -> Option<String> {
@@ -187,6 +210,30 @@ macro_rules! impl_kv {
                 Ok(Response::new(v1::BatchResponse { results, ..Default::default() }))
             }
 
+            /// Finds all keys absent.
+            async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Reply<v1::GetManyResponse> {
+                let absent = v1::GetResult { result: Some(v1::get_result::Result::Found(Default::default())) };
+                let results = vec![absent; request.get_ref().keys.len()];
+                self.serve::<()>(request.into_inner()).await?;
+                Ok(Response::new(v1::GetManyResponse { results, ..Default::default() }))
+            }
+
+            async fn session(&self, request: Request<Streaming<v1::SessionRequest>>) -> Reply<Self::SessionStream> {
+                if *self.mode.borrow() == Mode::PassesNoStream {
+                    return Err(Status::unimplemented("session"));
+                }
+                let (node, sessions) = (self.clone(), Arc::clone(&self.sessions));
+                let session = sessions.lock().len();
+                sessions.lock().push((0, false));
+                let welcome = v1::SessionResponse { welcome: Some(Default::default()), ..Default::default() };
+                let answers = request.into_inner().map(move |request| Ok(node.answer(session, request?)));
+                let end = stream::poll_fn(move |_| {
+                    sessions.lock()[session].1 = true;
+                    std::task::Poll::Ready(None)
+                });
+                Ok(Response::new(stream::iter([Ok(welcome)]).chain(answers).chain(end).boxed()))
+            }
+
             $(async fn $name(&self, request: Request<$request>) -> Reply<$response> {
                 self.serve(request.into_inner()).await
             })*
@@ -200,7 +247,6 @@ macro_rules! impl_kv {
 impl_kv! {
     served:
         get(v1::GetRequest) -> v1::GetResponse,
-        get_many(v1::GetManyRequest) -> v1::GetManyResponse,
         view(v1::ViewRequest) -> v1::ViewResponse,
         range(v1::RangeRequest) -> v1::RangeResponse,
         put_if(v1::PutIfRequest) -> v1::WriteResponse,
@@ -218,6 +264,5 @@ impl_kv! {
         apply(v1::ApplyRequest) -> v1::ApplyResponse;
     refused:
         scan(v1::ScanRequest) -> Messages<v1::ScanResponse>,
-        watch(v1::WatchRequest) -> Messages<v1::WatchResponse>,
-        session(Streaming<v1::SessionRequest>) -> Messages<v1::SessionResponse>
+        watch(v1::WatchRequest) -> Messages<v1::WatchResponse>
 }

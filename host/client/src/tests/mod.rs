@@ -3,15 +3,17 @@
 mod mock;
 mod retries;
 mod overload;
+mod pipelines;
+mod timeouts;
+mod many;
 
 use crate::choice::Needs;
-use crate::transport::connect::lazy_channel;
 use crate::transport::link::Link;
 use crate::transport::routes::{KeyspaceKind, Placement, Routes};
 use crate::{Client, get_request, if_absent, key, put_if_request, put_request, request_id};
 use mks_proto::v1::{
-    ApplyAndViewRequest, ApplyKeepingTtlRequest, ApplyRequest, PutRequest, RangeRequest, RingRange, RingResponse,
-    ViewRequest, WriteOptions,
+    ApplyAndViewRequest, ApplyKeepingTtlRequest, ApplyRequest, GetManyRequest, PutRequest, RangeRequest, RingRange,
+    RingResponse, ViewRequest, WriteOptions,
 };
 use mock::{MockNode, Mode};
 use std::sync::Arc;
@@ -35,8 +37,7 @@ async fn with_both_clients(modes: [Mode; 2], test: impl AsyncFn(Client, [MockNod
 
 /// A ring in which both nodes own all keys.
 fn routes_of(client: &Client) -> Routes {
-    let link =
-        |address: &String| Link::new(address.clone(), lazy_channel(address, client.credentials()).unwrap(), None);
+    let link = |address: &String| Link::new(address, &client.dialer, false).unwrap();
     let ranges = vec![RingRange { owners: vec![1, 2], ..RingRange::default() }];
     Routes {
         addresses: client.addresses().to_vec(),
@@ -117,7 +118,8 @@ mod real_time {
             client.get(get_request(key("", "k"))).await.unwrap();
             client.view(ViewRequest { key: Some(key("", "k")), ..ViewRequest::default() }).await.unwrap();
             client.range(RangeRequest { key: Some(key("", "k")), ..RangeRequest::default() }).await.unwrap();
-            assert_eq!(second.requests(), 3);
+            client.get_many(GetManyRequest { keys: vec![key("", "k")], options: None }).await.unwrap();
+            assert_eq!(second.requests(), 4);
         })
         .await;
     }

@@ -112,6 +112,17 @@ async fn the_id_of_a_caller_is_never_replaced_for_its_time() {
 }
 
 #[tokio::test]
+async fn a_write_that_may_be_the_first_is_marked_as_a_retry_only_if_its_id_has_a_time() {
+    let node = MockNode::start(Mode::Healthy).await;
+    let client = Client::new([&node.address]).unwrap();
+    for request_id in [request_id(), uuid::Uuid::new_v4().as_bytes().to_vec().into()] {
+        let options = Some(WriteOptions { request_id, may_be_first: true, ..WriteOptions::default() });
+        client.put(PutRequest { options, ..put() }).await.unwrap();
+    }
+    assert_eq!(Vec::from_iter(node.writes().iter().map(|write| write.retried)), [true, false]);
+}
+
+#[tokio::test]
 async fn only_the_refused_items_of_a_batch_are_sent_as_a_new_write() {
     let node = MockNode::start(Mode::Healthy).await;
     let client = Client::new([&node.address]).unwrap();

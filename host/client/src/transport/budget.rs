@@ -22,6 +22,8 @@ const OVERLOADED_FOR: Duration = Duration::from_secs(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// How long a call without a deadline retries after `BUSY`. It is the default deadline of nodes.
 pub(crate) const DEFAULT_PATIENCE: Duration = Duration::from_secs(5);
+/// With less time left, a further attempt would only turn a clear error into an unknown outcome.
+const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// An end of an attempt that overload may have caused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -46,8 +48,11 @@ impl Strain {
 
 /// Whether no node has served a request, and one of them was overloaded. Nothing was changed.
 fn is_turned_away(error: &Error) -> bool {
-    let Error::Unreachable(tries) = error else { return false };
-    tries.iter().filter_map(|attempt| attempt.detail.as_deref()).any(|detail| Strain::of(detail) == Some(Strain::Busy))
+    let is_busy = |detail: &ErrorDetail| Strain::of(detail) == Some(Strain::Busy);
+    match error {
+        Error::Unreachable(tries) => tries.iter().filter_map(|attempt| attempt.detail.as_deref()).any(is_busy),
+        error => error.detail().is_some_and(is_busy),
+    }
 }
 
 /// The retries and hedges that the calls of one client may still send.
@@ -70,7 +75,8 @@ impl RetryBudget {
     pub(crate) fn begin_call(&self, patience: Option<Duration>) -> Retries<'_> {
         self.tokens.lock().refund(1, CALLS_PER_RETRY * RETRIES_PER_SECOND);
         let progress = Progress { backoff: BACKOFF, first_pause: None, has_given_up: false };
-        Retries { budget: self, patience: patience.unwrap_or(DEFAULT_PATIENCE), progress: Mutex::new(progress) }
+        let patience = patience.unwrap_or(DEFAULT_PATIENCE);
+        Retries { budget: self, patience, end: None, progress: Mutex::new(progress) }
     }
 
     /// Pays for one retry or hedge. Returns false if the budget is used up.
@@ -98,6 +104,8 @@ impl RetryBudget {
 pub(crate) struct Retries<'a> {
     budget: &'a RetryBudget,
     patience: Duration,
+    /// When a call with a timeout must end. Until then, it retries after any transient error.
+    pub(crate) end: Option<Instant>,
     progress: Mutex<Progress>,
 }
 
@@ -109,13 +117,32 @@ struct Progress {
 }
 
 impl Retries<'_> {
+    pub(crate) fn with_timeout(self, timeout: Option<Duration>) -> Self {
+        let Some(timeout) = timeout else { return self };
+        Self { patience: timeout, end: Some(Instant::now() + timeout), ..self }
+    }
+
+    /// Shortens a wait to the time that the call has left.
+    pub(crate) fn limit(&self, wait: Duration) -> Duration {
+        self.end.map_or(wait, |end| wait.min(end - Instant::now()))
+    }
+
+    /// The longest pause that still leaves time for an attempt.
+    fn spare(&self, now: Instant) -> Duration {
+        self.end.map_or(Duration::MAX, |end| (end - now).saturating_sub(ATTEMPT_TIME_MIN))
+    }
+
+    pub(crate) fn has_time(&self) -> bool {
+        self.end.is_none() || !self.spare(Instant::now()).is_zero()
+    }
+
     /// Pays for the retry after `strain`, and returns the pause before it. `None`: the call must not retry.
     pub(crate) fn pause_after(&self, strain: Strain, now: Instant) -> Option<Duration> {
         if strain == Strain::Late {
             return self.budget.allows_after_late(now).then_some(Duration::ZERO);
         }
         let mut progress = self.progress.lock();
-        let left = self.patience.saturating_sub(now - *progress.first_pause.get_or_insert(now));
+        let left = self.patience.saturating_sub(now - *progress.first_pause.get_or_insert(now)).min(self.spare(now));
         progress.has_given_up = progress.has_given_up || left.is_zero() || !self.budget.take(now);
         (!progress.has_given_up).then(|| with_jitter(progress.backoff.next_pause()).min(left))
     }
@@ -129,7 +156,21 @@ impl Retries<'_> {
 
     /// Waits until a call that has failed with `error` may ask all nodes again. Returns false at once if it may not.
     pub(crate) async fn wait_for_next_round(&self, error: &Error) -> bool {
-        is_turned_away(error) && self.wait_after(Strain::Busy).await
+        if is_turned_away(error) {
+            return self.wait_after(Strain::Busy).await;
+        }
+        let Some(pause) = self.pause_after_failure(error, Instant::now()) else { return false };
+        sleep(pause).await;
+        true
+    }
+
+    fn pause_after_failure(&self, error: &Error, now: Instant) -> Option<Duration> {
+        self.end?;
+        let mut progress = self.progress.lock();
+        let pause = with_jitter(progress.backoff.next_pause());
+        let is_late = error.detail().and_then(Strain::of) == Some(Strain::Late);
+        let may_help = (error.is_transient() || error.reason() == "UNCONFIRMED") && !progress.has_given_up;
+        (may_help && pause < self.spare(now) && (!is_late || self.budget.allows_after_late(now))).then_some(pause)
     }
 }
 

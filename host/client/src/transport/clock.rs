@@ -19,6 +19,10 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    pub(crate) const fn id(&self) -> &[u8] {
+        &self.id
+    }
+
     pub(crate) fn put_into(self, options: &mut WriteOptions) {
         options.request_id = Bytes::copy_from_slice(&self.id);
         options.last_seen = Some(self.last_seen);

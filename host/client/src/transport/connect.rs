@@ -4,7 +4,8 @@
 //! a health check before it gets a request. Until then, the client can safely try another node.
 
 use super::credentials::{Channel, Credentials};
-use crate::error::{Attempt, Error as Failed};
+use super::dial::Dialer;
+use crate::error::{Attempt, Error as Failed, TIMEOUT_PREFIX};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use mks_proto::address::client_address;
@@ -12,8 +13,10 @@ use mks_proto::v1::kv_client::KvClient;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::error::Error;
-use std::time::{Duration, Instant};
-use tokio::time::timeout;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 use tonic::{Code, ConnectError, Status};
 use tonic_health::pb::HealthCheckRequest;
@@ -60,8 +63,12 @@ pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Re
 /// # Errors
 /// Returns the reason as text. The node has received no request other than the health check.
 pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel, String> {
+    connect_within(ANSWER_TIMEOUT, address, &Dialer::new(credentials.clone())).await
+}
+
+async fn connect_within(limit: Duration, address: &str, dialer: &Arc<Dialer>) -> Result<Channel, String> {
     let answered = async {
-        let channel = lazy_channel(address, credentials)?;
+        let channel = lazy_channel(address, dialer, Arc::default())?;
         match HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await {
             Err(status) if is_connection_lost(&status) => Err(root_cause(&status)),
             // Any response proves that the node is alive. A node that is not ready reports the reason on the real
@@ -69,23 +76,23 @@ pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel
             Ok(_) | Err(_) => Ok(channel),
         }
     };
-    timeout(ANSWER_TIMEOUT, answered).await.unwrap_or_else(|_| {
-        let seconds = ANSWER_TIMEOUT.as_secs();
-        Err(format!("no answer within {seconds} s; its machine may be paused, overloaded, or behind a firewall"))
+    timeout(limit, answered).await.unwrap_or_else(|_| {
+        let seconds = limit.as_millis() as f64 / 1e3;
+        Err(format!("{TIMEOUT_PREFIX} {seconds} s; its machine may be paused, overloaded, or behind a firewall"))
     })
 }
 
-/// A channel that connects on its first call, and again after its connection has broken.
-pub(crate) fn lazy_channel(address: &str, credentials: &Credentials) -> Result<Channel, String> {
+/// A channel that connects on its first call, and again after its connection has broken, which sets `has_ended`.
+pub(crate) fn lazy_channel(address: &str, dialer: &Arc<Dialer>, has_ended: Arc<AtomicBool>) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
     let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    let target = (address.to_owned(), credentials.clone());
+    let target = (address.to_owned(), Arc::clone(dialer), has_ended);
     let connector = tower::service_fn(move |_| {
-        let (address, credentials) = target.clone();
-        async move { credentials.open(&address).await.map(TokioIo::new) }
+        let (address, dialer, has_ended) = target.clone();
+        async move { dialer.open(&address, has_ended).await.map(TokioIo::new) }
     });
     let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(connector);
-    Ok(Channel::new(channel, credentials.bearer.clone()))
+    Ok(Channel::new(channel, dialer.credentials.bearer.clone()))
 }
 
 /// A client of the service `Kv` that accepts responses of up to 1 GiB.
@@ -96,7 +103,10 @@ pub fn kv_client(channel: Channel) -> KvClient<Channel> {
 
 /// The connection to the node that answered last.
 #[derive(Debug, Default)]
-pub(crate) struct CachedConnection(Mutex<Option<Connection>>);
+pub(crate) struct CachedConnection {
+    last: Mutex<Option<Connection>>,
+    was_ever_set: AtomicBool,
+}
 
 #[derive(Debug)]
 struct Connection {
@@ -108,17 +118,26 @@ struct Connection {
 impl CachedConnection {
     /// The address and the connection, unless it was idle for too long.
     pub(crate) fn get(&self) -> Option<(String, Channel)> {
-        let cached = self.0.lock();
+        let cached = self.last.lock();
         let recent = cached.as_ref().filter(|cached| cached.used.elapsed() < IDLE_MAX)?;
         Some((recent.address.clone(), recent.channel.clone()))
     }
 
     pub(crate) fn set(&self, address: &str, channel: Channel) {
-        *self.0.lock() = Some(Connection { address: address.to_owned(), channel, used: Instant::now() });
+        *self.last.lock() = Some(Connection { address: address.to_owned(), channel, used: Instant::now() });
+        self.was_ever_set.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn address(&self) -> Option<String> {
+        Some(self.last.lock().as_ref()?.address.clone())
+    }
+
+    pub(crate) fn was_ever_set(&self) -> bool {
+        self.was_ever_set.load(Ordering::Relaxed)
     }
 
     pub(crate) fn clear(&self) {
-        *self.0.lock() = None;
+        *self.last.lock() = None;
     }
 }
 
@@ -146,17 +165,23 @@ impl<'a> NodeSearch<'a> {
         !self.open.is_empty() || !self.untried.is_empty()
     }
 
-    /// The next node that answers; `None` when all addresses were tried.
-    pub(crate) async fn next(&mut self, credentials: &Credentials) -> Option<(&'a str, Channel)> {
+    /// The next node that answers; `None` when all addresses were tried. No connection is awaited after `end`.
+    pub(crate) async fn next(&mut self, dialer: &Arc<Dialer>, end: Option<Instant>) -> Option<(&'a str, Channel)> {
         if let Some(open) = self.open.pop_front() {
             return Some(open);
         }
+        // Nearly all requests find an open connection, and need no room for this future.
+        Box::pin(self.connect_next(dialer, end)).await
+    }
+
+    async fn connect_next(&mut self, dialer: &Arc<Dialer>, end: Option<Instant>) -> Option<(&'a str, Channel)> {
         let mut begun = Vec::new();
         let mut under_way = FuturesUnordered::new();
         loop {
             if let Some(address) = self.untried.pop_front() {
                 begun.push(address);
-                under_way.push(async move { (address, connect(address, credentials).await) });
+                let limit = end.map_or(ANSWER_TIMEOUT, |end| ANSWER_TIMEOUT.min(end - Instant::now()));
+                under_way.push(async move { (address, connect_within(limit, address, dialer).await) });
             }
             let first = if self.untried.is_empty() {
                 under_way.next().await
@@ -174,7 +199,7 @@ impl<'a> NodeSearch<'a> {
                     begun.into_iter().rev().for_each(|slower| self.untried.push_front(slower));
                     return Some((address, channel));
                 }
-                Err(reason) => self.tries.push(Attempt { address: address.to_owned(), reason, detail: None }),
+                Err(reason) => self.tries.push(Attempt { address: address.to_owned(), reason, detail: None }.logged()),
             }
         }
     }

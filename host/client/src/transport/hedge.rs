@@ -1,15 +1,14 @@
 //! Sends a late read to a second node, within a budget.
 
 use super::budget::RetryBudget;
-use super::link::{Link, send_over};
+use super::link::Link;
 use super::speed::{DOWN_AFTER, State};
 use crate::error::Error;
-use mks_proto::v1::session_operation::Operation;
-use mks_proto::v1::session_result::Result as Answer;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::{Response, Status};
 
 /// A read is late after twice the usual time plus this margin.
 const LATE_MARGIN: Duration = Duration::from_millis(10);
@@ -51,15 +50,15 @@ impl Budget {
 }
 
 impl Hedging {
-    /// Waits for `attempts`, which send `read` to `first` and fail over. If they are late, also asks `second`. Only a
-    /// success of `second` counts, so a hedge never fails a read.
-    pub(crate) async fn read(
+    /// Waits for `attempts`, which send a read to `first` and fail over. If they are late, also runs `ask_second`. Only
+    /// its success counts, so a hedge never fails a read.
+    pub(crate) async fn read<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         budget: &RetryBudget,
-        read: &Operation,
         [first, second]: [&Link; 2],
-        mut attempts: Pin<&mut impl Future<Output = Result<Answer, Error>>>,
-    ) -> Result<Answer, Error> {
+        mut attempts: Pin<&mut impl Future<Output = Result<T, Error>>>,
+        ask_second: impl FnOnce() -> F,
+    ) -> Result<T, Error> {
         let began = Instant::now();
         // A hedge to another site can't win before its own round trip has passed.
         let least = second.estimate(began).delay.min(DOWN_AFTER) + LATE_MARGIN;
@@ -69,14 +68,17 @@ impl Hedging {
             Err(_) => tokio::select! {
                 biased;
                 result = attempts => result,
-                Some(answer) = Box::pin(self.hedge(budget, read, first, second)) => Ok(answer),
+                Ok(answer) = Box::pin(async {
+                    self.wait_to_hedge(budget, first, second).await;
+                    ask_second().await
+                }) => Ok(answer.into_inner()),
             },
         };
         self.0.lock().record_read(began.elapsed());
         result
     }
 
-    async fn hedge(&self, budget: &RetryBudget, read: &Operation, first: &Link, second: &Link) -> Option<Answer> {
+    async fn wait_to_hedge(&self, budget: &RetryBudget, first: &Link, second: &Link) {
         loop {
             let now = Instant::now();
             let estimate = first.estimate(now);
@@ -87,11 +89,10 @@ impl Hedging {
             let is_frozen = estimate.state == State::Down && estimate.is_suspected;
             let pay = || self.0.lock().take_hedge() && budget.take(now);
             if second.estimate(now).state != State::Down && (is_frozen || pay()) {
-                break;
+                return;
             }
             sleep(DOWN_AFTER).await;
         }
-        Some(send_over(Some(second), read.clone(), second.channel.clone()).await.ok()?.into_inner())
     }
 }
 

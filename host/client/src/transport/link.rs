@@ -1,7 +1,8 @@
 //! A connection to one node, which measures the node with probes. A probe is a gRPC health check.
 
-use super::connect::{ANSWER_TIMEOUT, is_connection_lost};
+use super::connect::{ANSWER_TIMEOUT, is_connection_lost, lazy_channel};
 use super::credentials::Channel;
+use super::dial::Dialer;
 use super::operation::send;
 use super::pipeline::Pipeline;
 use super::speed::{Estimate, ProbeAnswer, Speed};
@@ -11,6 +12,7 @@ use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{BatchResult, ErrorDetail, batch_result};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -27,19 +29,24 @@ const BULK_BYTES: usize = 64 << 10;
 pub(crate) struct Link {
     pub(crate) address: String,
     pub(crate) channel: Channel,
-    /// `None` if the client does not route by the ring.
-    pipeline: Option<Pipeline>,
+    pub(crate) pipeline: Option<Arc<Pipeline>>,
+    has_ended: Arc<AtomicBool>,
     speed: Arc<Mutex<Speed>>,
     probe_ended: Arc<Notify>,
 }
 
 impl Link {
-    pub(crate) fn new(address: String, channel: Channel, pipeline: Option<Pipeline>) -> Self {
-        Self { address, channel, pipeline, speed: Arc::default(), probe_ended: Arc::default() }
+    /// A link that connects on its first use. `None` if the address is invalid.
+    pub(crate) fn new(address: &str, dialer: &Arc<Dialer>, is_pipelined: bool) -> Option<Self> {
+        let (has_ended, speed) = (Arc::default(), Arc::default());
+        let channel = lazy_channel(address, dialer, Arc::clone(&has_ended)).ok()?;
+        let pipeline = is_pipelined.then(|| Arc::new(Pipeline::new(channel.clone(), Arc::clone(&speed))));
+        Some(Self { address: address.to_owned(), channel, pipeline, has_ended, speed, probe_ended: Arc::default() })
     }
 
+    /// False once a connection has ended. The next one may lead to another node.
     pub(crate) fn is_open(&self) -> bool {
-        self.pipeline.as_ref().is_none_or(Pipeline::is_open)
+        !self.has_ended.load(Ordering::Relaxed)
     }
 
     pub(crate) fn estimate(&self, now: Instant) -> Estimate {
@@ -111,7 +118,7 @@ pub(crate) async fn send_over(
     if let Some(link) = link {
         link.note_request(&operation);
     }
-    let result = send(operation, link.and_then(|link| link.pipeline.as_ref()), channel).await;
+    let result = send(operation, link.and_then(|link| link.pipeline.as_deref()), channel).await;
     if let Some(link) = link {
         link.note_result(result.as_ref().map(Response::get_ref));
     }

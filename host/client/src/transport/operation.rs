@@ -2,7 +2,7 @@
 
 use super::connect::kv_client;
 use super::credentials::Channel;
-use super::pipeline::{OPERATION_BYTES_MAX, Pipeline};
+use super::pipeline::Pipeline;
 use crate::error::{detail_of, is_absence};
 use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
@@ -24,8 +24,7 @@ pub(crate) async fn send(
     let absent =
         |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
     if let Some(pipeline) = pipeline
-        && operation.encoded_len() <= OPERATION_BYTES_MAX
-        && let Some(result) = pipeline.call(operation.clone()).await
+        && let Some(result) = pipeline.call(&operation).await
     {
         let SessionResult { result, context, session, .. } = result?;
         return match result.ok_or_else(mismatch)? {
@@ -148,19 +147,23 @@ pub(crate) fn names_region(operation: &mut Operation) -> bool {
     }
 }
 
+pub(crate) const fn is_read(operation: &Operation) -> bool {
+    matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_))
+}
+
 /// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
 /// deadline.
 pub(crate) fn fill_options(
     operation: &mut Operation,
     default_ms: Option<u64>,
-    token: Option<&Bytes>,
+    token: Option<Bytes>,
 ) -> Option<Duration> {
     let (deadline_ms, session) = match read_options(operation) {
         Some(options) => (&mut options.deadline_ms, &mut options.session),
         None => write_options(operation).map(|options| (&mut options.deadline_ms, &mut options.session))?,
     };
     if let Some(token) = token {
-        session.clone_from(token);
+        *session = token;
     }
     *deadline_ms = deadline_ms.or(default_ms);
     deadline_ms.map(Duration::from_millis)

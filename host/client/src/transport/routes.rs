@@ -6,12 +6,14 @@ use super::region::Home;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A snapshot of the ring, the keyspaces and the connections to the members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Routes {
+    pub(crate) stage: Stage,
     /// The seed addresses, followed by those of all other connected members. All are in the client's region.
     pub(crate) addresses: Vec<String>,
     pub(crate) home: Home,
@@ -21,6 +23,41 @@ pub(crate) struct Routes {
     pub(crate) links: HashMap<u64, Link>,
     /// Asks the discovery task for an early refresh.
     pub(crate) outdated: Arc<Notify>,
+    pub(crate) usage: Arc<Usage>,
+    /// Which of the members comes first among equals, so that not all clients choose the same one.
+    pub(crate) rotation: usize,
+}
+
+/// How far a client is with its first look at the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Stage {
+    /// Requests wait, because an address may lead to another region.
+    Awaited,
+    /// Requests go to the seeds.
+    Unknown,
+    #[default]
+    Known,
+}
+
+/// Whether a client has made a request since its last refresh. An idle client does not refresh its routes.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    is_used: AtomicBool,
+    became_used: Notify,
+}
+
+impl Usage {
+    pub(crate) fn note(&self) {
+        if !self.is_used.load(Ordering::Relaxed) && !self.is_used.swap(true, Ordering::Relaxed) {
+            self.became_used.notify_one();
+        }
+    }
+
+    /// Waits for a use since the last such wait.
+    pub(crate) async fn wait(&self) {
+        self.became_used.notified().await;
+        self.is_used.store(false, Ordering::Relaxed);
+    }
 }
 
 /// Whether a keyspace orders all requests for a key, and records the rejection of a retry.
@@ -51,10 +88,12 @@ impl Routes {
         links.filter(|link| link.is_open()).collect()
     }
 
-    /// All connected members, in the order of their addresses.
+    /// All connected members, in the order of their addresses, rotated.
     pub(crate) fn members(&self) -> Vec<&Link> {
         let mut links: Vec<_> = self.links.values().filter(|link| link.is_open()).collect();
         links.sort_by_cached_key(|link| self.addresses.iter().position(|address| *address == link.address));
+        let first = self.rotation.checked_rem(links.len()).unwrap_or(0);
+        links.rotate_left(first);
         links
     }
 

@@ -1,13 +1,12 @@
-//! The links of a client that does not route by the ring, and the time from which it ranks them.
+//! The links to the addresses that a client was given, and the time from which it ranks them.
 //!
 //! Other nodes learn of a new keyspace or right a moment after the node that made the change. So the client ranks no
 //! nodes just after a change of its own, nor at its start, which may follow a change by another `mks` command.
 
-use super::connect::lazy_channel;
-use super::credentials::Credentials;
+use super::dial::Dialer;
 use super::link::Link;
 use parking_lot::Mutex;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -25,8 +24,8 @@ pub(crate) struct Seeds {
 
 impl Seeds {
     /// A link for each address. It connects on its first use.
-    pub(crate) fn links(&self, addresses: &[String], credentials: &Credentials) -> Vec<&Link> {
-        let link = |address: &String| Some(Link::new(address.clone(), lazy_channel(address, credentials).ok()?, None));
+    pub(crate) fn links(&self, addresses: &[String], dialer: &Arc<Dialer>, is_pipelined: bool) -> Vec<&Link> {
+        let link = |address: &String| Link::new(address, dialer, is_pipelined);
         self.links.get_or_init(|| addresses.iter().filter_map(link).collect()).iter().collect()
     }
 

@@ -1,7 +1,7 @@
 //! Estimates how soon a node will answer, from probes and from unanswered calls.
 //!
-//! The latency of requests is no input, because it depends on their keys, values and plugins. The Python client has the
-//! same rules in `_speed.py`.
+//! The latency of requests is no input, because it depends on their keys, values and plugins. The TypeScript client
+//! has the same rules in `speed.ts`.
 
 use mks_proto::CUT_OFF_DELAY;
 use std::time::Duration;

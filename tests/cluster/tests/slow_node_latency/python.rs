@@ -20,7 +20,7 @@ pub(super) struct Python(PathBuf);
 
 impl Python {
     pub(super) fn install() -> Self {
-        let python = python_venv(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-relay"), &["grpcio"]).unwrap();
+        let python = python_venv(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-relay"), &[]).unwrap();
         // The environment may be from an earlier run, and the client may have changed since.
         let installed = run_slow(&python, &["-m", "pip", "install", "--quiet", PACKAGE]);
         assert_eq!(installed.status, 0, "{installed:?}");

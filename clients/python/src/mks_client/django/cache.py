@@ -3,6 +3,7 @@
 `LOCATION` may hold the addresses, and `OPTIONS` further arguments of `Client`. By default the keyspace is `cache`.
 """
 
+import functools
 import json
 import pickle
 from collections.abc import Iterable, Mapping
@@ -10,11 +11,15 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.exceptions import ImproperlyConfigured
 
 from .. import errors
-from .._adapters import delete_all, shared_client
+from .._adapters import delete_all, fitted, shared_client, unknown_arguments
 from .._arguments import NEVER
 from .._blocking import Client
+
+# Django documents these for every cache. This one evicts nothing, so they have no effect.
+_OPTIONS_FOR_EVICTION = ("MAX_ENTRIES", "CULL_FREQUENCY")
 
 
 def _pickled(value: object) -> bytes:
@@ -26,20 +31,27 @@ class MksCache(BaseCache):
 
     def __init__(self, location: str | Iterable[str], params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._arguments = {"addresses": location or None, "keyspace": "cache", **params.get("OPTIONS", {})}
+        options = {name: one for name, one in params.get("OPTIONS", {}).items() if name not in _OPTIONS_FOR_EVICTION}
+        if options and (unknown := unknown_arguments(options)):
+            raise ImproperlyConfigured(f"the OPTIONS of MksCache must be arguments of Client, which has no {unknown}")
+        addresses = location.replace(";", ",") if isinstance(location, str) else location
+        self._arguments = {"addresses": addresses or None, "keyspace": "cache", **options}
 
     @property
     def _own_prefix(self) -> str:
         """The quotes keep one `KEY_PREFIX` from being the beginning of another, or of a key of another program."""
         return f"django:{json.dumps(str(self.key_prefix), ensure_ascii=False)}"
 
-    @property
+    @functools.cached_property
     def _client(self) -> Client:
         return shared_client(**self._arguments)
 
     def make_key(self, key: Any, version: int | None = None) -> str:
         """Each key begins with `django:"KEY_PREFIX"`, also with a `KEY_FUNCTION`, so that `clear` finds it."""
         return f"{self._own_prefix}{super().make_key(key, version)}"
+
+    def _stored(self, key: Any, version: int | None) -> bytes:
+        return fitted(self.make_and_validate_key(key, version))
 
     def _ttl(self, timeout: Any) -> float | None:
         """The lifetime of a value. None if the value has expired already."""
@@ -50,35 +62,35 @@ class MksCache(BaseCache):
         if (ttl := self._ttl(timeout)) is None:
             return not self.has_key(key, version)
         try:
-            self._client.put(self.make_and_validate_key(key, version), _pickled(value), ttl=ttl, if_absent=True)
+            self._client.put(self._stored(key, version), _pickled(value), ttl=ttl, if_absent=True)
         except errors.ConditionFailed:
             return False
         return True
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        value = self._client.get(self.make_and_validate_key(key, version)).value
+        value = self._client.get(self._stored(key, version)).value
         return default if value is None else pickle.loads(value)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         if (ttl := self._ttl(timeout)) is None:
             self.delete(key, version)
         else:
-            self._client.put(self.make_and_validate_key(key, version), _pickled(value), ttl=ttl)
+            self._client.put(self._stored(key, version), _pickled(value), ttl=ttl)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         if (ttl := self._ttl(timeout)) is None:
             return self.delete(key, version)
-        return self._client.touch(self.make_and_validate_key(key, version), ttl)
+        return self._client.touch(self._stored(key, version), ttl)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         try:
-            self._client.delete(self.make_and_validate_key(key, version), if_present=True)
+            self._client.delete(self._stored(key, version), if_present=True)
         except errors.ConditionFailed:
             return False
         return True
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
-        return bool(self._client.get(self.make_and_validate_key(key, version)))
+        return bool(self._client.get(self._stored(key, version)))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
         total = 0
@@ -90,7 +102,7 @@ class MksCache(BaseCache):
             total = pickle.loads(old) + delta
             return _pickled(total)
 
-        self._client.update(self.make_and_validate_key(key, version), increased)
+        self._client.update(self._stored(key, version), increased)
         return total
 
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
@@ -98,7 +110,7 @@ class MksCache(BaseCache):
         return await sync_to_async(self.incr)(key, delta, version)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        stored = {key: self.make_and_validate_key(key, version) for key in keys}
+        stored = {key: self._stored(key, version) for key in keys}
         found = zip(stored, self._client.get_many(stored.values()), strict=True)
         return {key: pickle.loads(record.value) for key, record in found if record.value is not None}
 
@@ -108,12 +120,12 @@ class MksCache(BaseCache):
         if (ttl := self._ttl(timeout)) is None:
             self.delete_many(data, version)
         else:
-            stored = {self.make_and_validate_key(key, version): _pickled(value) for key, value in data.items()}
+            stored = {self._stored(key, version): _pickled(value) for key, value in data.items()}
             self._client.put_many(stored, ttl=ttl)
         return []
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._client.delete_many([self.make_and_validate_key(key, version) for key in keys])
+        self._client.delete_many([self._stored(key, version) for key in keys])
 
     def clear(self) -> None:
         """Deletes the keys of all caches with this `KEY_PREFIX`."""

@@ -1,1 +1,0 @@
-"""Gets an encoded request to a node: connections, routes, and the choice of the node."""
