@@ -8,8 +8,9 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from uuid import UUID
 
-from mks_client import NEVER, AsyncClient, Change, Client, Live, Record, errors
+from mks_client import NEVER, AsyncClient, Change, Client, Live, Record, Tls, errors
 
 Request = dict[str, Any]
 # Only a burst has more requests open at once.
@@ -47,7 +48,8 @@ class Driver:
             case "connect":
                 times: dict[str, Any] = pick(request, "timeout_ms", "attempt_timeout_ms")
                 times = {name.removesuffix("_ms"): ms / 1000 for name, ms in times.items()}
-                self.client = (Client if self.is_blocking else AsyncClient)(request["address"], **times)
+                tls = Tls.from_directory(request["tls"]) if "tls" in request else None
+                self.client = (Client if self.is_blocking else AsyncClient)(request["address"], tls=tls, **times)
             case "create_keyspace":
                 options = pick(request, "linearizable", "if_not_exists")
                 return await self.call(self.client.create_keyspace, request["keyspace"], **options)
@@ -60,7 +62,8 @@ class Driver:
         return None
 
     async def run_on_key(self, request: Request) -> object:
-        client = self.client.keyspace(request["keyspace"]).options(**pick(request, "idempotent"))
+        timeout = request["timeout_ms"] / 1000 if "timeout_ms" in request else None
+        client = self.client.keyspace(request["keyspace"]).options(timeout=timeout, **pick(request, "idempotent"))
         name = request["key"]
         key = (name, request.get("sort_key", ""))
         match request["op"]:
@@ -81,14 +84,19 @@ class Driver:
 
                 await self.call(client.update, key, append, **write_options(request))
                 return len(seen)
-            case "range":
-                cursor = client.range(name)
+            case "put_many":
+                await self.call(client.put_many, {(name, sort_key): sort_key for sort_key in request["sort_keys"]})
+            case "get_many":
+                records = await self.call(client.get_many, [(name, sort_key) for sort_key in request["sort_keys"]])
+                return [record.text for record in records]
+            case "range" | "scan":
+                cursor = client.range(name) if request["op"] == "range" else client.scan(prefix=name)
                 values = []
                 while record := await self.next(cursor):
                     values.append(record.text)
                 return values
             case "add":
-                await self.call(client.counter(key).add, int(request["amount"]))
+                await self.call(client.counter(key).add, int(request["amount"]), **write_options(request))
             case "add_and_get":
                 return str(await self.call(client.counter(key).add_and_get, int(request["amount"])))
             case "hit":
@@ -134,6 +142,8 @@ def write_options(request: Request) -> dict[str, Any]:
         options["ttl"] = request["ttl_ms"] / 1000
     if "if_revision" in request:
         options["if_revision"] = int(request["if_revision"])
+    if "request_id" in request:
+        options["request_id"] = UUID(request["request_id"])
     if "context" in request:
         options["context"] = bytes.fromhex(request["context"])
     return options

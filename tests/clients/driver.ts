@@ -10,11 +10,14 @@ interface Request {
   address: string;
   timeout_ms?: number;
   attempt_timeout_ms?: number;
+  tls?: string;
   keyspace: string;
   key: string;
   value: string;
   amount: string;
   sort_key?: string;
+  sort_keys: string[];
+  request_id?: string;
   ttl_ms?: number | null;
   keep_ttl?: boolean;
   context?: string;
@@ -36,6 +39,7 @@ async function run(request: Request): Promise<unknown> {
       root = new Client(request.address, {
         timeoutMs: request.timeout_ms,
         attemptTimeoutMs: request.attempt_timeout_ms,
+        tls: request.tls ? { directory: request.tls } : undefined,
       });
       return null;
     case "create_keyspace":
@@ -48,8 +52,10 @@ async function run(request: Request): Promise<unknown> {
     case "drop_keyspace":
       await root.dropKeyspace(request.keyspace);
       return null;
-    default:
-      return runOnKey(root.keyspace(request.keyspace).options({ idempotent: request.idempotent }), request);
+    default: {
+      const options = { idempotent: request.idempotent, timeoutMs: request.timeout_ms };
+      return runOnKey(root.keyspace(request.keyspace).options(options), request);
+    }
   }
 }
 
@@ -65,6 +71,7 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
         ttlMs: request.ttl_ms ?? undefined,
         keepTtl: request.keep_ttl,
         ifAbsent: request.if_absent,
+        requestId: request.request_id,
         ifRevision: request.if_revision ? BigInt(request.if_revision) : undefined,
         context: request.context ? Buffer.from(request.context, "hex") : undefined,
       });
@@ -84,13 +91,17 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
       await client.update(key, append, { keepTtl: request.keep_ttl });
       return calls;
     }
-    case "range": {
-      const values = [];
-      for await (const entry of client.range(request.key)) values.push(entry.text);
-      return values;
-    }
+    case "put_many":
+      await client.putMany(request.sort_keys.map((name) => [[request.key, name], name]));
+      return null;
+    case "get_many":
+      return (await client.getMany(request.sort_keys.map((name) => [request.key, name]))).map((entry) => entry.text);
+    case "range":
+      return Array.fromAsync(client.range(request.key), (entry) => entry.text);
+    case "scan":
+      return Array.fromAsync(client.scan({ prefix: request.key }), (entry) => entry.text);
     case "add":
-      await client.counter(key).add(BigInt(request.amount));
+      await client.counter(key).add(BigInt(request.amount), { requestId: request.request_id });
       return null;
     case "add_and_get":
       return client.counter(key).addAndGet(BigInt(request.amount));

@@ -71,7 +71,7 @@ def test_a_method_refuses_another_type_until_the_keyspace_is_created_with_its_ow
     cluster.mks("keyspace", "drop", name, "--yes")
     cluster.keyspace("--datatype", "or-set", name=name)
     client.set("k").add("red")
-    with pytest.raises(errors.Invalid, match="Use set"):
+    with pytest.raises(errors.Invalid, match="is a set"):
         client.counter("k").add(5)
 
 

@@ -3,10 +3,13 @@
 use super::driver::{Driver, Key, number};
 use super::suite::{CAUSAL, COUNTERS, IDS, LINEARIZABLE, PLAIN, Suite, eventually};
 use serde_json::{Value, json};
+use std::hash::{BuildHasher as _, RandomState};
 
 const HOUR_MS: u64 = 3_600_000;
 const BURST: u64 = 600;
 const UPDATES: u64 = 30;
+/// More keys than one request takes.
+const MANY: usize = 1_100;
 
 pub(super) fn keyspaces_are_created_listed_and_dropped(suite: &Suite, driver: &Driver) {
     let key = driver.key_in(driver.name);
@@ -43,6 +46,38 @@ pub(super) fn values_are_stored_listed_and_deleted(suite: &Suite, driver: &Drive
         driver.ok(key.op_with("put", json!({"sort_key": sort_key, "value": sort_key.to_uppercase()})));
     }
     assert_eq!(driver.ok(key.op("range")), json!(["A", "B", "C"]));
+}
+
+pub(super) fn many_keys_are_written_read_and_scanned(_: &Suite, driver: &Driver) {
+    let (key, other) = (driver.key_in(PLAIN), driver.key_in(PLAIN));
+    let mut names = Vec::from_iter((0..MANY).map(|number| format!("{number:04}")));
+    driver.ok(key.op_with("put_many", json!({"sort_keys": names})));
+    driver.ok(other.put("another prefix"));
+    assert_eq!(driver.ok(key.op("range")), json!(names));
+    let mut scanned: Vec<String> = serde_json::from_value(driver.ok(key.op("scan"))).unwrap();
+    scanned.sort();
+    assert_eq!(scanned, names);
+
+    names.reverse();
+    let mut expected = json!(names);
+    (names[1], expected[1]) = ("absent".to_owned(), Value::Null);
+    assert_eq!(driver.ok(key.op_with("get_many", json!({"sort_keys": names}))), expected);
+}
+
+/// Unlike the ids of the libraries, this one has no creation time.
+pub(super) fn a_request_id_of_the_caller_works_at_once_and_counts_once(_: &Suite, driver: &Driver) {
+    let hasher = RandomState::new();
+    let uuid_v4 = |key: &Key| format!("0b6d1c1e-52c4-4a0f-9d57-{:012x}", hasher.hash_one(&key.name) >> 16);
+    for key in [driver.key_in(COUNTERS), driver.key_in(IDS)] {
+        for _ in 0..2 {
+            driver.ok(key.op_with("add", json!({"amount": "5", "request_id": uuid_v4(&key)})));
+        }
+        assert_eq!(driver.ok(key.op("count")), "5");
+    }
+    let key = driver.key_in(PLAIN);
+    driver.ok(key.put("first"));
+    driver.ok(key.op_with("put", json!({"value": "second", "request_id": uuid_v4(&key)})));
+    assert_eq!(driver.values(&key), ["second"]);
 }
 
 pub(super) fn siblings_are_shown_and_merged(suite: &Suite, driver: &Driver) {

@@ -2,8 +2,9 @@
 
 use super::driver::{Driver, Key, Pending, number};
 use super::routing::{end_delays, key_on, requests_avoid_slow_nodes};
-use super::suite::{IDS, PLAIN, SEED, Suite, eventually};
-use mks_tests_cluster::Pauses;
+use super::suite::{IDS, PLAIN, SEED, Suite, UNUSED, eventually};
+use mks_tests_cluster::{DEADLINE, Pauses};
+use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -35,6 +36,42 @@ pub(super) fn the_only_seed_is_killed(suite: &mut Suite) {
     work.assert_continues(suite);
     suite.restart(SEED);
     work.assert_exact_ids(suite);
+}
+
+/// The node announces its stop on the pipelined streams, while they have requests.
+pub(super) fn a_node_stops(suite: &mut Suite) {
+    let node = 2;
+    let mut work = Work::begin_on(suite, node);
+    let puts = suite.each(|_, driver| [(); 50].map(|()| driver.send(driver.key_in(PLAIN).put("value"))));
+    work.draw(suite);
+    suite.terminate(node);
+    work.write_to_watches(suite);
+    end_delays(suite);
+    puts.into_iter().flatten().for_each(|put| drop(put.ok()));
+    work.assert_continues(suite);
+    suite.restart(node);
+    work.assert_exact_ids(suite);
+}
+
+/// The attempts of this suite time out after [`DEADLINE`]. The first `count` also looks up the keyspace's data type.
+pub(super) fn reads_leave_a_frozen_node_before_an_attempt_times_out(suite: &Suite) {
+    let node = 2;
+    let (key, counter) = (key_on(suite, PLAIN, node), key_on(suite, UNUSED, node));
+    suite.observer.ok(key.put("value"));
+    requests_avoid_slow_nodes(suite, node);
+    let _frozen = Pauses::endless(suite.cluster.node(node).pid());
+    suite.each(|_, driver| {
+        let reads = [
+            (key.op_with("get_many", json!({"sort_keys": ["", "absent"]})), json!(["value", null])),
+            (counter.op("count"), json!("0")),
+            (key.op("range"), json!(["value"])),
+        ];
+        let sent = reads.map(|(mut read, expected)| {
+            read["timeout_ms"] = json!(DEADLINE.as_millis() * 2 / 3);
+            (driver.send(read), expected)
+        });
+        sent.into_iter().for_each(|(read, expected)| assert_eq!(read.ok(), expected));
+    });
 }
 
 /// What the clients do while a node fails.

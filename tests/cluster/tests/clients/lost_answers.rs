@@ -76,6 +76,14 @@ pub(super) fn a_plain_put_is_retried(suite: &Suite, driver: &Driver) {
     assert_eq!(suite.observer.values(&key), ["second"]);
 }
 
+pub(super) fn a_batch_is_retried(suite: &Suite, driver: &Driver) {
+    let key = driver.key_in(PLAIN);
+    let is_stored = || suite.observer.ok(key.op("range")) == json!(["a"]);
+    let batch = key.op_with("put_many", json!({"sort_keys": ["a"]}));
+    lose_answer(suite, driver, batch, || eventually("the batch is stored", is_stored)).ok();
+    assert!(is_stored());
+}
+
 /// Loses the answer to `put`, which stores "first". Another client replaces that value before the connection breaks.
 fn overtake(suite: &Suite, driver: &Driver, key: &Key, put: Value) -> Pending {
     lose_answer(suite, driver, put, || {

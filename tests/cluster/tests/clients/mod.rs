@@ -15,6 +15,7 @@ mod routing;
 mod faults;
 mod plain_writes;
 mod regions;
+mod tls;
 
 use mks_tests_cluster::DEADLINE;
 use std::time::Duration;
@@ -22,10 +23,12 @@ use suite::Suite;
 
 #[test]
 fn all_clients_give_the_same_results_also_when_answers_get_lost() {
-    // No node is silent here, so no attempt has to time out.
+    // No attempt has to time out here.
     let suite = Suite::start(DEADLINE);
     suite.each(everyday::keyspaces_are_created_listed_and_dropped);
     suite.each(everyday::values_are_stored_listed_and_deleted);
+    suite.each(everyday::many_keys_are_written_read_and_scanned);
+    suite.each(everyday::a_request_id_of_the_caller_works_at_once_and_counts_once);
     suite.each(everyday::siblings_are_shown_and_merged);
     suite.each(everyday::conditions_and_updates_are_atomic);
     suite.each(everyday::lifetimes_are_changed_and_kept);
@@ -49,8 +52,10 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(lost_answers::a_read_is_repeated);
     suite.each(routing::all_nodes_are_used);
     suite.each(lost_answers::a_lock_is_acquired_and_released);
+    suite.each(lost_answers::a_batch_is_retried);
     import::the_later_line_of_a_key_wins_after_a_retry(&suite);
     import::a_retry_spares_a_corrected_value(&suite);
+    faults::reads_leave_a_frozen_node_before_an_attempt_times_out(&suite);
 }
 
 #[test]
@@ -60,6 +65,7 @@ fn all_clients_continue_beside_slow_frozen_and_killed_nodes() {
     let locks = suite.each(locks::acquire_two_and_lose_one);
     faults::a_node_freezes(&suite);
     faults::the_only_seed_is_killed(&mut suite);
+    faults::a_node_stops(&mut suite);
     suite.each(routing::all_nodes_are_used);
     for (driver, locks) in suite.drivers.iter().zip(locks) {
         locks.assert_renewed_and_lost(&suite, driver);

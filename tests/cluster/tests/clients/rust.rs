@@ -2,17 +2,19 @@
 
 use bytes::Bytes;
 use mks_client::v1::{
-    ApplyKeepingTtlRequest, ApplyRequest, GetResponse, Key, KeyspaceDefinition, PutIfRequest, PutRequest, RangeRequest,
-    Scope, ViewRequest, WatchRequest, WriteOptions,
+    ApplyKeepingTtlRequest, ApplyRequest, BatchIfItem, BatchItem, GetManyRequest, GetResponse, Key, KeyspaceDefinition,
+    PutIfRequest, PutRequest, RangeRequest, ScanRequest, Scope, ViewRequest, WatchRequest, WriteOptions, get_result,
 };
 use mks_client::{
-    Client, Error, Lock, Watch, delete_request, get_request, if_absent, if_revision, put_request, touch_request,
+    Client, ClientTls, Credentials, DataShape, Error, Identity, Lock, Watch, delete_request, get_request, if_absent,
+    if_revision, put_request, touch_request,
 };
 use mks_tests_cluster::{text, texts};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -54,6 +56,17 @@ impl Request {
         self.0[field].as_u64().map(Duration::from_millis)
     }
 
+    fn limit(&self, client: Client) -> Client {
+        self.time("timeout_ms").into_iter().fold(client, Client::with_timeout)
+    }
+
+    fn write_options(&self) -> WriteOptions {
+        let context: Vec<u8> = serde_json::from_value(self.0["context"].clone()).unwrap_or_default();
+        let id = u128::from_str_radix(&self.text("request_id").replace('-', ""), 16);
+        let request_id = id.map(|id| id.to_be_bytes().to_vec()).unwrap_or_default().into();
+        WriteOptions { ttl_ms: self.0["ttl_ms"].as_u64(), context: context.into(), request_id, ..Default::default() }
+    }
+
     fn key(&self) -> Key {
         Key { sort_key: self.text("sort_key").into(), ..mks_client::key(&self.text("keyspace"), self.text("key")) }
     }
@@ -68,8 +81,8 @@ struct State {
 
 impl State {
     async fn run(&self, request: &Request) -> Result<Value, Error> {
-        let Some(client) = self.client.get() else { return self.connect(request).await };
-        let name = request.text("key");
+        let Some(client) = self.client.get() else { return self.connect(request) };
+        let (client, name) = (&request.limit(client.clone()), request.text("key"));
         Ok(match request.text("op").as_str() {
             "lock" => {
                 let ttl = request.time("ttl_ms").unwrap();
@@ -105,16 +118,22 @@ impl State {
                 self.watches.lock().insert(name, watch);
                 change.item.and_then(|item| item.record).and_then(text).into()
             }
+            "range" | "scan" | "get_many" | "put_many" => Box::pin(call_on_many(client, request)).await?,
             _ => Box::pin(call(client, request)).await?,
         })
     }
 
-    async fn connect(&self, request: &Request) -> Result<Value, Error> {
-        let client =
-            request.time("timeout_ms").into_iter().fold(Client::new([request.text("address")])?, Client::with_deadline);
+    fn connect(&self, request: &Request) -> Result<Value, Error> {
+        let mut client = Client::new([request.text("address")])?;
+        if let Some(directory) = request.0["tls"].as_str().map(Path::new) {
+            let identity = Identity { cert: directory.join("tls.crt"), key: directory.join("tls.key") };
+            let tls = ClientTls::new(directory.join("ca.crt"), Some(identity)).unwrap();
+            client = client.with_credentials(Credentials::default().with_tls(tls));
+        }
+        client = request.time("attempt_timeout_ms").into_iter().fold(client, Client::with_attempt_timeout);
+        client = request.limit(client);
         // Only the suite's observer does not route.
-        let client = if request.0["route"] == false { client } else { client.discover().await? };
-        self.client.set(client).unwrap();
+        self.client.set(if request.0["route"] == false { client } else { client.discover_on_use() }).unwrap();
         Ok(Value::Null)
     }
 }
@@ -140,26 +159,20 @@ async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
             }
             calls.into()
         }
-        "range" => {
-            let mut pages = client.pages(RangeRequest { key: Some(key), ..Default::default() });
-            let mut values = Vec::new();
-            while let Some(page) = pages.next().await? {
-                values.extend(page.items.into_iter().map(|item| item.record.and_then(text)));
-            }
-            values.into()
-        }
         "add" => {
             let operation = format!("add {}", request.text("amount")).replace("add -", "sub ").into();
-            client.apply(ApplyRequest { key: Some(key), operation, options: None }).await.map(drop)?.into()
+            let options = Some(request.write_options());
+            client.apply(ApplyRequest { key: Some(key), operation, options }).await.map(drop)?.into()
         }
         "add_and_get" => client.add_and_get(key, request.text("amount").parse().unwrap()).await?.to_string().into(),
         "hit" => {
-            let options = Some(WriteOptions { ttl_ms: request.0["ttl_ms"].as_u64(), ..Default::default() });
+            let options = Some(request.write_options());
             let apply = Some(ApplyRequest { key: Some(key), operation: "add 1".into(), options });
             let hit = ApplyKeepingTtlRequest { apply, condition: None, question: Some("".into()) };
             String::from_utf8_lossy(&client.apply_keeping_ttl(hit).await?.answer).into()
         }
         "count" => {
+            client.check_data_type(&key.keyspace, DataShape::Counter).await?;
             let viewed = client.view(ViewRequest { key: Some(key), ..Default::default() }).await?;
             viewed.as_ref().map_or("0", |viewed| str::from_utf8(&viewed.answer).unwrap()).into()
         }
@@ -179,6 +192,43 @@ async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
     })
 }
 
+async fn call_on_many(client: &Client, request: &Request) -> Result<Value, Error> {
+    let key = request.key();
+    let sort_keys: Vec<String> = serde_json::from_value(request.0["sort_keys"].clone()).unwrap_or_default();
+    let keys = sort_keys.into_iter().map(|name| Key { sort_key: name.into(), ..key.clone() });
+    let mut records = Vec::new();
+    match request.text("op").as_str() {
+        "range" => {
+            let mut pages = client.pages(RangeRequest { key: Some(key), ..Default::default() });
+            while let Some(page) = pages.next().await? {
+                records.extend(page.items.into_iter().map(|item| item.record));
+            }
+        }
+        "scan" => {
+            let (keyspace, prefix) = (key.keyspace, key.partition_key);
+            let mut pages = client.scan(ScanRequest { keyspace, prefix, ..Default::default() });
+            while let Some(page) = pages.next().await? {
+                records.extend(page.items.into_iter().map(|item| item.record));
+            }
+        }
+        "get_many" => {
+            for found in client.get_many(GetManyRequest { keys: keys.collect(), options: None }).await? {
+                match found.result.unwrap() {
+                    get_result::Result::Found(record) => records.push(Some(record)),
+                    get_result::Result::Error(detail) => return Err(detail.into()),
+                }
+            }
+        }
+        _ => {
+            let put = |key: Key| BatchItem { value: Some(key.sort_key.clone()), key: Some(key), ..Default::default() };
+            let items = Vec::from_iter(keys.map(|key| BatchIfItem { item: Some(put(key)), condition: None }));
+            let results = client.write_many(&items, WriteOptions::default()).await?;
+            return Ok(results.into_iter().try_for_each(|result| result.map(drop))?.into());
+        }
+    }
+    Ok(records.into_iter().map(|record| record.and_then(text)).collect())
+}
+
 fn record(found: GetResponse) -> Value {
     let first = found.version.clone().unwrap_or_default();
     json!({
@@ -192,9 +242,8 @@ fn record(found: GetResponse) -> Value {
 /// Returns the revision.
 async fn put(client: &Client, request: &Request) -> Result<u64, Error> {
     let client = if request.is("idempotent") { client.idempotent() } else { client.clone() };
-    let context: Vec<u8> = serde_json::from_value(request.0["context"].clone()).unwrap_or_default();
-    let options = WriteOptions { ttl_ms: request.0["ttl_ms"].as_u64(), context: context.into(), ..Default::default() };
-    let put = PutRequest { options: Some(options), ..put_request(request.key(), request.text("value")) };
+    let put =
+        PutRequest { options: Some(request.write_options()), ..put_request(request.key(), request.text("value")) };
     let revision = request.text("if_revision").parse().ok();
     let condition = revision.map(if_revision).or(request.is("if_absent").then(if_absent));
     let written = match condition {

@@ -22,6 +22,8 @@ pub(super) const LINEARIZABLE: &str = "linearizable";
 pub(super) const COUNTERS: &str = "counters";
 /// Linearizable counters.
 pub(super) const IDS: &str = "ids";
+/// Counters that only one scenario uses, so that no client knows their type before.
+pub(super) const UNUSED: &str = "unused";
 /// Each key has only one owner.
 pub(super) const ONE_COPY: &str = "one-copy";
 
@@ -100,6 +102,12 @@ impl Suite {
         self.relays.remove(&node);
     }
 
+    /// Stops a node in good order.
+    pub(super) fn terminate(&mut self, node: u64) {
+        assert!(self.cluster.node_mut(node).terminate().success());
+        self.relays.remove(&node);
+    }
+
     pub(super) fn restart(&mut self, node: u64) {
         self.cluster.node_mut(node).start();
         self.cluster.wait_ready();
@@ -123,6 +131,7 @@ async fn create_keyspaces(cluster: &Cluster) {
     for keyspace in [
         definition(CAUSAL, "keep-siblings"),
         counters(COUNTERS),
+        counters(UNUSED),
         KeyspaceDefinition { linearizable: Some(true), ..plain(LINEARIZABLE) },
         KeyspaceDefinition { linearizable: Some(true), ..counters(IDS) },
         KeyspaceDefinition { n: Some(1), ..plain(ONE_COPY) },
