@@ -123,10 +123,10 @@ def test_a_cache_clears_only_its_own_keys(site, options, prefix):
 def test_add_and_incr_are_atomic_and_incr_keeps_the_timeout(site):
     with ThreadPoolExecutor(8) as threads, Client(site.addresses, keyspace="cache", **PATIENT) as client:
         assert sum(threads.map(lambda _: cache.add("hits", 0, timeout=3600), range(8))) == 1
-        expires = client.get(cache.make_key("hits")).expires
+        expires = client.get('django:"":1:hits').expires
         assert sorted(threads.map(lambda _: cache.incr("hits"), range(24))) == list(range(1, 25))
         assert asyncio.run(cache.adecr("hits", 4)) == 20
-        assert expires and client.get(cache.make_key("hits")).expires == expires
+        assert expires and client.get('django:"":1:hits').expires == expires
     with pytest.raises(ValueError, match="not found"):
         cache.incr("absent")
 

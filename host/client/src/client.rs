@@ -207,7 +207,8 @@ impl Client {
         self
     }
 
-    /// Gives one node this time to answer a read or a write. It replaces the default deadline by a slightly shorter one.
+    /// Gives one node this time to answer a read or a write. It replaces the default deadline by a slightly shorter
+    /// one.
     #[must_use]
     pub fn with_attempt_timeout(self, timeout: Duration) -> Self {
         let slack = ANSWER_MARGIN_MAX.min(timeout / 5);
@@ -224,15 +225,15 @@ impl Client {
         Self { timeout: Some(timeout.min(TIMEOUT_MAX)), ..self }
     }
 
-    /// Lets small requests share a stream to each address, which costs much less CPU than a call for each. A client that
-    /// routes by the ring does that anyway.
+    /// Lets small requests share a stream to each address, which costs much less CPU than a call for each. A client
+    /// that routes by the ring does that anyway.
     #[must_use]
     pub fn pipelined(self) -> Self {
         Self { is_pipelined: true, seeds: Arc::default(), ..self }
     }
 
-    /// Closes the connections of this client and its clones. Later calls fail with the reason `CLOSED`, and so do running
-    /// ones, unless they [may have happened](Error::may_have_happened). Locks are no longer renewed.
+    /// Closes the connections of this client and its clones. Later calls fail with the reason `CLOSED`, and so do
+    /// running ones, unless they [may have happened](Error::may_have_happened). Locks are no longer renewed.
     pub fn close(&self) {
         self.dialer.close();
     }
@@ -295,8 +296,8 @@ impl Client {
         Self { session: Some(Arc::new(Session::new(token))), ..self.clone() }
     }
 
-    /// The token with which another client can continue this session, after its running request. `None`: this client has
-    /// no session.
+    /// The token with which another client can continue this session, after its running request. `None`: this client
+    /// has no session.
     pub async fn session_token(&self) -> Option<Bytes> {
         Some(self.session_turn().await?.token())
     }

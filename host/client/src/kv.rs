@@ -4,6 +4,7 @@ mod overruled;
 mod call;
 mod many;
 mod counter;
+pub(crate) mod update;
 
 use crate::choice::Needs;
 use crate::client::Client;

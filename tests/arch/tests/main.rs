@@ -107,7 +107,7 @@ fn read(path: &Path) -> String {
 
 /// Directories with a Cargo.toml, relative to the root.
 fn crates() -> Vec<String> {
-    let mut found = vec!["guest-sdk".to_owned(), "operator".to_owned(), "proto".to_owned()];
+    let mut found = ["clients/python/core", "guest-sdk", "operator", "proto"].map(str::to_owned).to_vec();
     for parent in ["guest-sdk", "host", "host/base", "host/storage", "host/wasm", "host/node", "plugins", "tests"] {
         for entry in std::fs::read_dir(root().join(parent)).expect("the folder exists").flatten() {
             if entry.path().join("Cargo.toml").is_file() {

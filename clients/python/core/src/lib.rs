@@ -3,8 +3,8 @@
 //! This crate has no rules of its own. It converts arguments and results, and runs the client's futures beside Python's
 //! threads, event loops and forks. The package checks arguments, and calls the functions that users pass.
 //!
-//! Each operation returns a [`call::Call`]. Python either waits for it, or hands it to the [`inbox::Inbox`] of its event
-//! loop. No thread of this crate ever needs the interpreter.
+//! Each operation returns a [`call::Call`]. Python either waits for it, or hands it to the [`inbox::Inbox`] of its
+//! event loop. No thread of this crate ever needs the interpreter.
 
 // Bottom up: each module imports only modules above it, and a test checks that.
 mod process;

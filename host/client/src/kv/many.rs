@@ -81,8 +81,9 @@ impl Client {
         Ok(results)
     }
 
-    /// Puts and deletes any number of keys, each with an optional condition, and returns the outcome of each. That is not
-    /// atomic. Items that have changed nothing and may succeed later, as after `BUSY`, are sent again like a single put.
+    /// Puts and deletes any number of keys, each with an optional condition, and returns the outcome of each. That is
+    /// not atomic. Items that have changed nothing and may succeed later, as after `BUSY`, are sent again like a single
+    /// put.
     ///
     /// # Errors
     /// When the first batch fails as a whole, or `options` has a request id. If a later batch fails, its items get that

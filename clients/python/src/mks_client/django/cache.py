@@ -46,12 +46,9 @@ class MksCache(BaseCache):
     def _client(self) -> Client:
         return shared_client(**self._arguments)
 
-    def make_key(self, key: Any, version: int | None = None) -> str:
-        """Each key begins with `django:"KEY_PREFIX"`, also with a `KEY_FUNCTION`, so that `clear` finds it."""
-        return f"{self._own_prefix}{super().make_key(key, version)}"
-
     def _stored(self, key: Any, version: int | None) -> bytes:
-        return fitted(self.make_and_validate_key(key, version))
+        """Each key begins with `django:"KEY_PREFIX"`, also with a `KEY_FUNCTION`, so that `clear` finds it."""
+        return fitted(f"{self._own_prefix}{self.make_and_validate_key(key, version)}")
 
     def _ttl(self, timeout: Any) -> float | None:
         """The lifetime of a value. None if the value has expired already."""

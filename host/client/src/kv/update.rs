@@ -76,8 +76,8 @@ impl Update {
 
     /// Learns the current value after a conflict.
     ///
-    /// There is no pause. A node serves a key's requests in their order of arrival, so a client that paused would always
-    /// come with an outdated revision.
+    /// There is no pause. A node serves a key's requests in their order of arrival, so a client that paused would
+    /// always come with an outdated revision.
     async fn catch_up(&mut self, conflict: &Error) -> Result<(), Error> {
         let client = &self.client;
         let mut is_outdated = conflict.detail().is_some_and(|detail| detail.value_omitted);
