@@ -3,7 +3,7 @@
 use crate::choice::Needs;
 use crate::client::Client;
 use crate::dispatch::Retry;
-use crate::error::{Change, Error};
+use crate::error::{Change, Error, may_have_happened};
 use crate::message::request_id::has_time;
 use crate::resend::{History, Plan};
 use crate::session::Turn;
@@ -11,6 +11,7 @@ use crate::transport::budget::{DEFAULT_PATIENCE, Retries};
 use crate::transport::link::{link_to, send_over};
 use crate::transport::operation::{fill_options, has_condition, keys_of, names_region, read_options, write_options};
 use crate::transport::routes::{KeyspaceKind, keyspace_of};
+use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{ApplyResponse, BatchResponse, GetResponse, KeyspaceDefinition, ViewResponse, WriteResponse};
@@ -28,6 +29,21 @@ struct Call<'a> {
     /// Whether the caller has named a region.
     has_region: bool,
     retries: &'a Retries<'a>,
+}
+
+/// Gives the id of a write to each error whose outcome is unknown, also to those of items.
+fn with_request_id(result: Result<Answer, Error>, id: &[u8]) -> Result<Answer, Error> {
+    let mut answer = result.map_err(|error| error.with_request_id(id))?;
+    if let Answer::Batch(batch) = &mut answer {
+        for item in &mut batch.results {
+            if let Some(ItemResult::Error(detail)) = &mut item.result
+                && may_have_happened(detail)
+            {
+                detail.request_id = id.to_vec().into();
+            }
+        }
+    }
+    Ok(answer)
 }
 
 impl Client {
@@ -98,10 +114,7 @@ impl Client {
             match history.obstacle(&result) {
                 Some(error) if Box::pin(self.wait_for_next_round(call.retries, &error)).await => {}
                 _ if call.retry == Retry::Read => return result,
-                _ => {
-                    return result
-                        .map_err(|error| error.with_request_id(call.caller_id.unwrap_or(history.request_id())));
-                }
+                _ => return with_request_id(result, call.caller_id.unwrap_or(history.request_id())),
             }
         }
     }

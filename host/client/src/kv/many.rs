@@ -99,6 +99,7 @@ impl Client {
             match self.write_part(part, &options).await {
                 Ok(written) => results.extend(written),
                 Err(error) if results.is_empty() => return Err(error),
+                Err(error) if !error.may_have_happened() => results.resize(items.len(), Err(error)),
                 Err(error) => {
                     let reason = format!("the item was not sent, because an earlier batch has failed: {error}");
                     let unsent = Error::Unreachable(vec![Attempt { address: "batch".into(), reason, detail: None }]);

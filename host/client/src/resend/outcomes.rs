@@ -96,7 +96,10 @@ impl AttemptOutcomes {
         }
         let (attempt, error) = unanswered(address, status.as_ref(), waited, Change::Data);
         self.tries.push(attempt);
-        if self.is_write && self.unknown.as_ref().is_none_or(|earlier| earlier.reason() != OUTCOME_UNKNOWN) {
+        // A node's own error says more than silence, which may only mean that the call's time has run out.
+        let says_more =
+            |earlier: &Error| earlier.reason() == OUTCOME_UNKNOWN || status.is_none() && earlier.detail().is_some();
+        if self.is_write && !self.unknown.as_ref().is_some_and(says_more) {
             self.unknown = Some(error);
         }
         None
@@ -258,6 +261,15 @@ mod tests {
         ] {
             assert_eq!(outcome(attempts.split(' ').map(single).collect(), false), expected, "{attempts}");
         }
+    }
+
+    #[test]
+    fn silence_does_not_replace_the_error_of_a_node() {
+        let mut outcomes = AttemptOutcomes { is_write: true, sent: 2, running: 2, ..AttemptOutcomes::default() };
+        for result in [Some(single("TIMEOUT")), None] {
+            assert!(outcomes.attempt_ended("a:1", true, result, Duration::ZERO).is_none());
+        }
+        assert_eq!(outcomes.end().unwrap_err().reason(), "TIMEOUT");
     }
 
     #[test]
