@@ -32,6 +32,13 @@ def test_numbers_keep_their_digits_through_a_read_and_a_write(keyspace):
     assert client.document("copy").get("/0") == 19.9
 
 
+def test_half_of_a_surrogate_pair_is_read_and_written_again(keyspace):
+    client = keyspace("--datatype", "json")
+    client.put("k", r'{"cut": "ä\ud83d"}')
+    client.document("k").replace(client.document("k").value())
+    assert client.document("k").value() == {"cut": "ä\ud83d"}
+
+
 def test_a_keyspace_is_created_and_altered_with_a_schema(client):
     assert client.create_keyspace("checked", data_type="json", schema=ORDER, ttl=3600)
     assert not client.create_keyspace("checked", data_type="json", schema=ORDER, ttl=3600, if_not_exists=True)

@@ -5,6 +5,7 @@ import contextlib
 import ctypes
 import signal
 import threading
+import time
 
 import pytest
 
@@ -83,12 +84,23 @@ def test_release_does_not_repeat_a_known_loss(client, key):
     lock.release()
 
 
-def test_a_lock_is_renewed_while_other_code_holds_the_gil(client, key):
+def hold_the_gil(_, seconds):
+    # Unlike CDLL, this keeps the GIL during the call.
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+def make_calls_that_end_at_once(client, seconds):
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        client.get_many([])
+
+
+@pytest.mark.parametrize("work", [hold_the_gil, make_calls_that_end_at_once])
+def test_a_lock_is_renewed_whatever_its_holder_does(client, key, work):
     def is_kept(ttl):
         with contextlib.suppress(errors.LockLost):
             with client.lock(key, ttl=ttl):
-                # Unlike CDLL, this keeps the GIL during the call.
-                ctypes.PyDLL(None).sleep(ttl)
+                work(client, ttl)
             return True
         return False
 

@@ -13,14 +13,14 @@ import pytest
 
 import mks_client
 from cluster import REPOSITORY
-from mks_client import NEVER, Client, Tls, errors, new_request_id
+from mks_client import NEVER, Client, Tls, _core, errors, new_request_id
 from mks_client._arguments import ttl_ms
 from mks_client._failures import error_of
 
 
 def failure(reason, message=""):
     facts = {"request_id": b"", "quorum": (0, 0, 0), "clock_ms": 0, "current": None, "value_omitted": False}
-    return error_of("node", reason, message, may_have_happened=True, **facts)
+    return error_of(_core.Failure("refused", reason, message, facts | {"may_have_happened": True}))
 
 
 def test_each_reason_of_the_manual_has_its_class():
@@ -107,7 +107,14 @@ def test_wrong_arguments_are_refused_before_anything_is_sent():
         (TypeError, lambda: client.batch([("k", "v")])),
         (TypeError, lambda: Client("127.254.0.1", tls=True)),
         (ValueError, lambda: Client("127.254.0.1", tls=Tls(__file__))),
+        (FileNotFoundError, lambda: Client("127.254.0.1", tls=Tls("missing.crt"))),
         (ValueError, lambda: client.range("k", limit=-1)),
+        (ValueError, lambda: client.put("k", "v", ttl=sys.maxsize)),
+        (ValueError, lambda: client.put("k", "v", if_revision=-1)),
+        (ValueError, lambda: client.options(r=-1)),
+        (TypeError, lambda: client.options(w=True)),
+        (ValueError, lambda: client.create_keyspace("k", n=-1)),
+        (ValueError, lambda: client.scan(segment=-1)),
         (ValueError, lambda: client.put("k", "v", expires=datetime.now())),
         (ValueError, lambda: client.put("k", "v", if_absent=True, if_revision=1)),
         (ValueError, lambda: client.lock("k", ttl=1)),

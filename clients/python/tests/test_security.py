@@ -91,3 +91,10 @@ def test_a_new_connection_reads_the_files_again(secure, tmp_path):
             client.get("absent")
         shutil.copytree(secure.directory / "admin", files, dirs_exist_ok=True)
         assert not client.get("absent")
+
+
+def test_files_that_are_removed_after_the_constructor_still_count(secure, tmp_path):
+    files = shutil.copytree(secure.directory / "admin", tmp_path / "files")
+    with Client(secure.addresses, tls=Tls.from_directory(files), **PATIENT) as client:
+        shutil.rmtree(files)
+        assert not client.get("absent")

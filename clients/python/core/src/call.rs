@@ -1,7 +1,6 @@
 //! An operation that has not started, and the blocking way to run it.
 
 use crate::driver::Driver;
-use crate::logs;
 use crate::results::{Object, Request};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -47,7 +46,7 @@ impl Call {
         loop {
             let slice = py.detach(|| driver.runtime.block_on(async { timeout(SIGNAL_PERIOD, &mut operation).await }));
             let process = slice.is_err().then(std::process::id);
-            let checked = logs::forward(py).and_then(|()| if slice.is_err() { py.check_signals() } else { Ok(()) });
+            let checked = if slice.is_err() { py.check_signals() } else { Ok(()) };
             if process.is_some_and(|process| process != std::process::id()) {
                 std::mem::forget(operation);
                 let message = "a signal handler has forked during this call, which continues only in the parent";

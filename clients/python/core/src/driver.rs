@@ -85,6 +85,8 @@ impl Driver {
             self.runtime.block_on(self.step_down.notified());
             while self.demands.load(SeqCst) == 0 && Self::is_soon(self.now_us(), self.last_call_us.load(SeqCst)) {
                 thread::park_timeout(GAP_MAX);
+                // A call that ends at once runs no other task, and a series of them would stop the renewal of locks.
+                self.runtime.block_on(tokio::task::yield_now());
             }
         }
     }

@@ -4,7 +4,6 @@
 
 use crate::call::{Call, Outcome};
 use crate::driver::Driver;
-use crate::logs;
 use crate::process::Local;
 use futures_util::FutureExt as _;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
@@ -144,7 +143,6 @@ impl Inbox {
     /// Takes the calls that have ended: the number of each, whether it has succeeded, and its result or its exception.
     fn drain<'py>(&self, py: Python<'py>) -> PyResult<Vec<(u64, bool, Bound<'py, PyAny>)>> {
         let Owned { calls, ended, .. } = self.owned()?;
-        logs::forward(py)?;
         #[cfg(unix)]
         drop((&ended.bell.0).read(&mut [0; 64]));
         let mut outcomes = std::mem::take(&mut *ended.outcomes.lock());

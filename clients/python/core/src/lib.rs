@@ -5,6 +5,9 @@
 //!
 //! Each operation returns a [`call::Call`]. Python either waits for it, or hands it to the [`inbox::Inbox`] of its
 //! event loop. No thread of this crate ever needs the interpreter.
+//!
+//! This crate calls no code that is written in Python, not even a generator. Before Python 3.14, the interpreter's exit
+//! ends a daemon thread that runs such code, and the process aborts if that thread has frames of Rust.
 
 // Bottom up: each module imports only modules above it, and a test checks that.
 mod process;
@@ -34,11 +37,13 @@ fn request_id(py: Python<'_>) -> Bound<'_, PyBytes> {
 fn _core(module: &Bound<'_, PyModule>) -> PyResult<()> {
     logs::install();
     module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
+    module.add("Failure", module.py().get_type::<results::Failure>())?;
     module.add_class::<call::Call>()?;
     module.add_class::<inbox::Inbox>()?;
     module.add_class::<lease::Lease>()?;
     module.add_class::<listing::Listing>()?;
     module.add_class::<scope::Scope>()?;
     module.add_class::<update::Update>()?;
+    module.add_function(wrap_pyfunction!(logs::log_lines, module)?)?;
     module.add_function(wrap_pyfunction!(request_id, module)?)
 }

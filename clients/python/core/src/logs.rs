@@ -37,10 +37,8 @@ pub(crate) fn install() {
     }
 }
 
-pub(crate) fn forward(py: Python<'_>) -> PyResult<()> {
-    let lines = LINES.0.try_lock().map(|mut lines| std::mem::take(&mut *lines)).unwrap_or_default();
-    if !lines.is_empty() {
-        py.import("mks_client._failures")?.call_method1("log_attempts", (lines,))?;
-    }
-    Ok(())
+/// Takes the lines so far.
+#[pyfunction]
+pub(crate) fn log_lines() -> Vec<String> {
+    LINES.0.try_lock().map(|mut lines| std::mem::take(&mut *lines)).unwrap_or_default()
 }

@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use mks_client::Error;
 use mks_client::v1::{ApplyResponse, GetResponse, Item, Key, Version, WriteResponse};
+use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString, PyTuple, PyType};
 use pyo3::{IntoPyObjectExt as _, ffi};
+
+pyo3::create_exception!(mks_client._core, Failure, PyException, "What `_failures.py` makes an error of.");
 
 pub(crate) type Object<'py> = PyResult<Bound<'py, PyAny>>;
 
@@ -43,7 +46,9 @@ struct Classes {
     version: Dataclass<4>,
     record: Dataclass<4>,
     written: Dataclass<7>,
-    expiry_of: Py<PyAny>,
+    unix_epoch: Py<PyAny>,
+    millisecond: Py<PyAny>,
+    latest_ms: u64,
 }
 
 fn classes(py: Python<'_>) -> PyResult<&Classes> {
@@ -55,7 +60,9 @@ fn classes(py: Python<'_>) -> PyResult<&Classes> {
             version: Dataclass::of(&records, "Version", ["value", "written", "expires", "revision"])?,
             record: Dataclass::of(&records, "Record", ["key", "sort_key", "versions", "context"])?,
             written: Dataclass::of(&records, "Written", of_written)?,
-            expiry_of: records.getattr("expiry_of")?.unbind(),
+            unix_epoch: records.getattr("UNIX_EPOCH")?.unbind(),
+            millisecond: records.getattr("MILLISECOND")?.unbind(),
+            latest_ms: records.getattr("LATEST_MS")?.extract()?,
         })
     })
 }
@@ -66,7 +73,11 @@ pub(crate) fn bytes<'py>(py: Python<'py>, data: &[u8]) -> Bound<'py, PyAny> {
 
 /// A `datetime`, or `None` for zero.
 pub(crate) fn expiry(py: Python<'_>, expires_ms: u64) -> Object<'_> {
-    if expires_ms == 0 { Ok(py.None().into_bound(py)) } else { classes(py)?.expiry_of.bind(py).call1((expires_ms,)) }
+    if expires_ms == 0 {
+        return Ok(py.None().into_bound(py));
+    }
+    let Classes { unix_epoch, millisecond, latest_ms, .. } = classes(py)?;
+    unix_epoch.bind(py).add(millisecond.bind(py).mul(expires_ms.min(*latest_ms))?)
 }
 
 fn version<'py>(py: Python<'py>, Version { value, written, expires_ms, revision }: &Version) -> Object<'py> {
@@ -149,7 +160,7 @@ impl Request {
         Self { is_write: true, key, id }
     }
 
-    /// The exception for `error`, which `_failures.py` builds.
+    /// The [`Failure`] for `error`.
     pub(crate) fn exception<'py>(&self, py: Python<'py>, error: &Error) -> Object<'py> {
         let (kind, detail) = match error {
             _ if error.is_unsupported() => ("unsupported", None),
@@ -165,8 +176,7 @@ impl Request {
         let current = GetResponse { version: detail.current, ..GetResponse::default() };
         fields.set_item("current", record(py, &self.key, &current)?)?;
         fields.set_item("value_omitted", detail.value_omitted)?;
-        let arguments = (kind, detail.reason, error.to_string());
-        py.import("mks_client._failures")?.call_method("error_of", arguments, Some(&fields))
+        py.get_type::<Failure>().call1((kind, detail.reason, error.to_string(), fields))
     }
 
     pub(crate) fn raise(&self, py: Python<'_>, error: &Error) -> PyErr {

@@ -17,6 +17,7 @@ use mks_client::v1::{
 use mks_client::{Client, DataShape, Error};
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
+use pyo3::types::PyList;
 use std::sync::Arc;
 
 type Any<'py> = Bound<'py, PyAny>;
@@ -273,9 +274,9 @@ impl Scope {
         }))
     }
 
-    fn get_many(&self, keys: &Any<'_>) -> PyResult<Call> {
+    fn get_many(&self, keys: &Bound<'_, PyList>) -> PyResult<Call> {
         let client = self.client(keys.py())?;
-        let keys: Vec<Key> = keys.try_iter()?.map(|key| self.key(&key?)).collect::<PyResult<_>>()?;
+        let keys: Vec<Key> = keys.iter().map(|key| self.key(&key)).collect::<PyResult<_>>()?;
         let request = GetManyRequest { keys: keys.clone(), options: Some(self.read.clone()) };
         let get = async move {
             let found = |result| match result {
@@ -292,18 +293,18 @@ impl Scope {
     }
 
     /// Each item is a key, a value, and the options of its write. A delete has the value `None`.
-    fn batch(&self, items: &Any<'_>, ttl_ms: Option<u64>) -> PyResult<Call> {
+    fn batch(&self, items: &Bound<'_, PyList>, ttl_ms: Option<u64>) -> PyResult<Call> {
         let client = self.client(items.py())?;
-        let convert = |item: PyResult<Any<'_>>| {
+        let convert = |item: Any<'_>| {
             let (key, value, Write { context, expires_ms, condition, .. }): (Any<'_>, Any<'_>, Write) =
-                item?.extract()?;
+                item.extract()?;
             let value = optional_data(Some(&value).filter(|value| !value.is_none()), "a value")?;
             Ok(BatchIfItem {
                 item: Some(BatchItem { key: Some(self.key(&key)?), value, context, expires_ms }),
                 condition,
             })
         };
-        let items: Vec<_> = items.try_iter()?.map(convert).collect::<PyResult<_>>()?;
+        let items: Vec<_> = items.iter().map(convert).collect::<PyResult<_>>()?;
         let options = WriteOptions { ttl_ms, ..self.write.clone() };
         let write = async move { Ok((client.write_many(&items, options).await?, items)) };
         Ok(Call::new(Request::change(), write, |py, (results, items)| {

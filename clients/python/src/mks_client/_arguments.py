@@ -2,10 +2,11 @@
 
 import math
 import operator
+import sys
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
-from typing import Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, SupportsIndex, TypeAlias, TypeVar
 from uuid import UUID
 
 from ._records import Context, Record, Written
@@ -93,13 +94,13 @@ def to_region(name: str | None) -> str | None:
     return name
 
 
-def several_keys(keys: Iterable[Key]) -> Iterable[Key]:
+def several_keys(keys: Iterable[Key]) -> list[Key]:
     """Refuses one key where a list is expected. Each of its characters or parts would count as a key."""
     if isinstance(keys, str | bytes):
         raise TypeError("keys must be a list of keys, not one key")
     if isinstance(keys, tuple) and len(keys) == 2 and not any(isinstance(part, tuple) for part in keys):
         raise TypeError("a tuple (a, b) is one key with a sort key; pass [(a, b)] for that key, or [a, b] for two keys")
-    return keys
+    return list(keys)
 
 
 def to_pair(item: tuple[Key, Data]) -> tuple[Key, Data]:
@@ -115,10 +116,26 @@ def to_durability(durability: Durability | None) -> Durability | None:
     return durability
 
 
+def _unsigned(number: int, name: str, bits: int) -> int:
+    if isinstance(number, bool) or not isinstance(number, SupportsIndex):
+        raise TypeError(f"{name} must be int, not {type(number).__name__}")
+    if not 0 <= (number := operator.index(number)) < 1 << bits:
+        raise ValueError(f"{name} must be between 0 and {(1 << bits) - 1}, not {number}")
+    return number
+
+
+def to_count(count: int | None, name: str) -> int | None:
+    return None if count is None else _unsigned(count, name, 32)
+
+
+def to_segment(segment: int, segments: int) -> tuple[int, int]:
+    return _unsigned(segment, "segment", 32), _unsigned(segments, "segments", 32)
+
+
 def to_limit(limit: int | None) -> int | None:
     if limit is not None and checked(limit, int, "limit") < 0:
         raise ValueError(f"limit must not be negative, but is {limit}; pass None for no limit")
-    return limit
+    return limit and min(limit, sys.maxsize)
 
 
 def to_seconds(duration: Duration, name: str) -> float:
@@ -141,7 +158,7 @@ def ttl_ms(ttl: Duration | None) -> int | None:
     if ttl is None:
         return None
     seconds = positive_seconds(ttl, "ttl")
-    return 0 if seconds == NEVER else math.ceil(seconds * 1000)
+    return 0 if seconds == NEVER else _unsigned(math.ceil(seconds * 1000), "ttl in milliseconds", 64)
 
 
 def expires_ms(expires: datetime | None) -> int | None:
@@ -161,7 +178,7 @@ def to_condition(
         return "absent"
     if if_present:
         return "present"
-    return None if if_revision is None else operator.index(if_revision)
+    return None if if_revision is None else _unsigned(if_revision, "if_revision", 64)
 
 
 def to_context(context: Context | None) -> bytes | None:

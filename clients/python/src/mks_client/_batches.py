@@ -2,11 +2,14 @@
 
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
+from typing import TypeAlias
 
 from . import errors
 from ._arguments import Data, Key, Write, expires_ms, to_bytes, to_condition, to_context
 from ._records import Context, Written
 
+Item: TypeAlias = tuple[Key, Data | None, Write]
+"""A delete has the value None."""
 PLAIN = Write()
 """A write without options."""
 
@@ -36,8 +39,7 @@ class Delete:
     if_revision: int | None = None
 
 
-def to_item(write: Put | Delete) -> tuple[Key, Data | None, Write]:
-    """A delete has the value None."""
+def to_item(write: Put | Delete) -> Item:
     if isinstance(write, Put):
         condition = to_condition(write.if_absent, write.if_present, write.if_revision)
         return (

@@ -75,13 +75,11 @@ class Cursor(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        # Nearly all items need no coroutine.
-        for item in self._inner._items:
-            return item
-        try:
-            return finish(self._inner.__anext__())
-        except StopAsyncIteration:
-            raise StopIteration from None
+        while True:
+            for item in self._inner._at.items:
+                return item
+            if not finish(self._inner._advance()):
+                raise StopIteration
 
     def __enter__(self) -> "Cursor[T]":
         return self

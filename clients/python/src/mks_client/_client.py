@@ -22,16 +22,19 @@ from ._arguments import (
     to_bytes,
     to_condition,
     to_context,
+    to_count,
     to_durability,
     to_keyspace,
     to_limit,
     to_pair,
     to_region,
     to_request_id,
+    to_segment,
     ttl_ms,
 )
-from ._batches import PLAIN, Delete, Put, all_written, to_item
+from ._batches import PLAIN, Delete, Item, Put, all_written, to_item
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._failures import error_of
 from ._filters import Fields, Where, to_filter
 from ._keyspaces import Keyspace, Schema
 from ._locks import AsyncLock
@@ -161,11 +164,11 @@ class AsyncClient:
         """
         options = {
             "region": to_region(region),
-            "r": r,
-            "w": w,
+            "r": to_count(r, "r"),
+            "w": to_count(w, "w"),
             "durability": to_durability(durability),
             "sloppy": None if sloppy is None else bool(sloppy),
-            "node_confirms": node_confirms,
+            "node_confirms": to_count(node_confirms, "node_confirms"),
             "timeout": None if timeout is None else positive_seconds(timeout, "timeout"),
             "idempotent": None if idempotent is None else checked(idempotent, bool, "idempotent"),
         }
@@ -346,18 +349,21 @@ class AsyncClient:
     ) -> list[Written]:
         """Stores any number of values. It is not atomic: `BatchIncomplete` tells which items failed."""
         pairs = items.items() if isinstance(items, Mapping) else map(to_pair, items)
-        puts = ((key, to_bytes(value, "a value"), PLAIN) for key, value in pairs)
-        return all_written(await self._run(self._scope.batch(puts, ttl_ms(ttl))))
+        return all_written(await self._write([(key, to_bytes(value, "a value"), PLAIN) for key, value in pairs], ttl))
 
     async def delete_many(self, keys: Iterable[Key]) -> list[Written]:
         """Deletes any number of keys. It is not atomic: `BatchIncomplete` tells which items failed."""
-        return all_written(await self._run(self._scope.batch(((key, None, PLAIN) for key in several_keys(keys)), None)))
+        return all_written(await self._write([(key, None, PLAIN) for key in several_keys(keys)], None))
 
     async def batch(
         self, writes: Iterable[Put | Delete], *, ttl: Duration | None = None
     ) -> list[Written | errors.Error]:
         """Runs puts and deletes, each of which succeeds or fails on its own. Returns a result or an error for each."""
-        return await self._run(self._scope.batch(map(to_item, writes), ttl_ms(ttl)))
+        return await self._write(list(map(to_item, writes)), ttl)
+
+    async def _write(self, items: list[Item], ttl: Duration | None) -> list[Written | errors.Error]:
+        results = await self._run(self._scope.batch(items, ttl_ms(ttl)))
+        return [result if isinstance(result, Written) else error_of(result) for result in results]
 
     async def delete_range(
         self,
@@ -378,7 +384,7 @@ class AsyncClient:
                 count, token, failure = await self._run(self._scope.delete_range(key, bounds, bool(all), token))
                 total += count
                 if failure:
-                    raise failure
+                    raise error_of(failure)
                 if not token:
                     return total
         except errors.Error as error:
@@ -436,7 +442,7 @@ class AsyncClient:
         `where`, `fields`, `filter` and `argument` mean what those of `range` mean.
         """
         selects = to_filter(where, fields, filter, argument)
-        selection = Selection(bool(values), selects, token or b"", to_limit(limit), segment, segments)
+        selection = Selection(bool(values), selects, token or b"", to_limit(limit), *to_segment(segment, segments))
         return _streams.Records(self._scope.scan(prefix, selection), self._run, selection)
 
     def watch(
@@ -464,7 +470,7 @@ class AsyncClient:
         if key is not None and (segment or segments > 1):
             raise ValueError("segments split a whole keyspace; leave out either them or the key")
         selects = to_filter(where, fields, filter, argument)
-        selection = Selection(bool(values), selects, token or b"", None, segment, segments)
+        selection = Selection(bool(values), selects, token or b"", None, *to_segment(segment, segments))
         if prefix is not None:
             if key is None or isinstance(key, tuple):
                 raise ValueError("a prefix selects sort keys, so it needs a partition key without a sort key")

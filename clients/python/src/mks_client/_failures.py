@@ -3,8 +3,8 @@
 import logging
 from uuid import UUID
 
-from . import errors
-from ._records import Record, printable
+from . import _core, errors
+from ._records import printable
 
 log = logging.getLogger("mks_client")
 
@@ -24,35 +24,24 @@ _ADVICE = {
 }
 
 
-def error_of(
-    kind: str,
-    reason: str,
-    message: str,
-    *,
-    may_have_happened: bool,
-    request_id: bytes,
-    quorum: tuple[int, int, int],
-    clock_ms: int,
-    current: Record,
-    value_omitted: bool,
-) -> errors.Error:
+def error_of(failure: _core.Failure) -> errors.Error:
+    kind, reason, message, facts = failure.args
     message = f"{_ADVICE[reason]} [{reason}]" if reason in _ADVICE else printable(message.replace("\n  ", " | "))
     if of_client := _OF_CLIENT.get(kind) or _OF_CLIENT.get(reason):
         error = of_client(message)
     else:
         error = errors.class_of(reason)(message)
         error.reason = reason
-    error.acks, error.needed, error.owners = quorum
-    error.may_have_happened = may_have_happened
-    error.request_id = UUID(bytes=request_id) if request_id else None
+    error.acks, error.needed, error.owners = facts["quorum"]
+    error.may_have_happened = facts["may_have_happened"]
+    error.request_id = UUID(bytes=facts["request_id"]) if facts["request_id"] else None
     if isinstance(error, errors.ClientClock):
-        error.clock_ms = clock_ms
+        error.clock_ms = facts["clock_ms"]
     if isinstance(error, errors.ConditionFailed):
-        error.current, error.value_omitted = current, value_omitted
+        error.current, error.value_omitted = facts["current"], facts["value_omitted"]
     return error
 
 
-def log_attempts(lines: list[str]) -> None:
-    if log.isEnabledFor(logging.DEBUG):
-        for line in lines:
-            log.debug("%s", printable(line))
+def log_attempts() -> None:
+    for line in _core.log_lines():
+        log.debug("%s", printable(line))

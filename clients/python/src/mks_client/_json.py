@@ -42,7 +42,7 @@ def from_json(text: bytes | None) -> Any:
 def to_json(value: object) -> str:
     """Unlike `json.dumps`, this takes a Decimal and a set, and refuses what would lose a value."""
     if isinstance(value, str):
-        return encode_basestring(value)
+        return _string(value)
     if value is None or isinstance(value, bool):
         return "null" if value is None else "true" if value else "false"
     if isinstance(value, int):
@@ -65,6 +65,12 @@ def to_json(value: object) -> str:
     raise TypeError(f"JSON can't hold a value of the type {type(value).__name__}; pass a str or a number instead")
 
 
+def _string(text: str) -> str:
+    """Escapes half of a surrogate pair, which JSON can hold, and UTF-8 can't."""
+    quoted = encode_basestring(text)
+    return quoted if quoted.isascii() else quoted.encode(errors="backslashreplace").decode()
+
+
 def _object(fields: Mapping[object, object]) -> str:
     members: dict[str, str] = {}
     for key, value in fields.items():
@@ -73,5 +79,5 @@ def _object(fields: Mapping[object, object]) -> str:
         name = key if isinstance(key, str) else to_json(key)
         if name in members:
             raise ValueError(f"two keys of a dict become the JSON name {name!r}, so one value would be lost")
-        members[name] = f"{encode_basestring(name)}:{to_json(value)}"
+        members[name] = f"{_string(name)}:{to_json(value)}"
     return "{" + ",".join(members.values()) + "}"

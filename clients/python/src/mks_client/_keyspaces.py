@@ -5,7 +5,18 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias
 
-from ._arguments import Data, Durability, Duration, checked, to_bytes, to_durability, to_keyspace, to_plugin, ttl_ms
+from ._arguments import (
+    Data,
+    Durability,
+    Duration,
+    checked,
+    to_bytes,
+    to_count,
+    to_durability,
+    to_keyspace,
+    to_plugin,
+    ttl_ms,
+)
 from ._json import to_json
 
 _TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
@@ -57,7 +68,7 @@ def keyspace_of(definition: dict[str, Any]) -> Keyspace:
 
 
 def to_definition(
-    name: str, validator: str | None, ttl: Duration | None, durability: Durability | None, **others: object
+    name: str, validator: str | None, ttl: Duration | None, durability: Durability | None, **others: Any
 ) -> dict[str, Any]:
     if (deletes := others.get("deletes")) not in (None, "erase", "resolve"):
         raise ValueError(f'deletes must be "erase" or "resolve", not {deletes!r}')
@@ -67,6 +78,7 @@ def to_definition(
         "ttl_ms": ttl_ms(ttl),
         "durability": to_durability(durability),
         **others,
+        **{name: to_count(others[name], name) for name in ("n", "regions", "r", "w") if name in others},
     }
 
 

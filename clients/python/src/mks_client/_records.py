@@ -6,8 +6,9 @@ from typing import Any, TypeAlias
 
 from ._base_errors import Conflict
 
-_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
-_LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - _UNIX_EPOCH) // timedelta(milliseconds=1)
+UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+MILLISECOND = timedelta(milliseconds=1)
+LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - UNIX_EPOCH) // MILLISECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,10 +112,6 @@ class Written:
 
 Context: TypeAlias = Record | Written | bytes
 """The read or write that a new write is based on, or its `context`."""
-
-
-def expiry_of(expires_ms: int) -> datetime | None:
-    return _UNIX_EPOCH + timedelta(milliseconds=min(expires_ms, _LATEST_MS)) if expires_ms else None
 
 
 def printable(text: str) -> str:

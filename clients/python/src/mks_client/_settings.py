@@ -78,4 +78,7 @@ def to_files(tls: Tls | None) -> tuple[str | None, ...] | None:
         return None
     if (checked(tls, Tls, "tls").cert is None) != (tls.key is None):
         raise ValueError("a client certificate needs both `cert` and `key`")
-    return tuple(None if path is None else os.path.abspath(path) for path in (tls.ca, tls.cert, tls.key))
+    paths = tuple(None if path is None else os.path.abspath(path) for path in (tls.ca, tls.cert, tls.key))
+    for path in filter(None, paths):
+        os.stat(path)  # A missing file raises FileNotFoundError.
+    return paths

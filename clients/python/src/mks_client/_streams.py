@@ -1,8 +1,8 @@
 """Ranges, scans and watches. Each answer has a token, with which any node continues after a failure."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from . import _core
@@ -43,18 +43,28 @@ class Live:
 Event: TypeAlias = Change | Reset | Live
 
 
+@dataclass(slots=True)
+class _Position(Generic[T_co]):
+    """Where a cursor is. One assignment moves it, so an exception from a signal handler can't leave it half moved."""
+
+    pages: int
+    """The number of pages so far."""
+    items: Iterator[T_co]
+    """The items that come before the token moves on."""
+    token: bytes
+    later: Sequence[T_co] = ()
+    """The items that come after that."""
+    is_complete: bool = False
+    is_live: bool = False
+
+
 class AsyncCursor(ABC, Generic[T_co]):
     """An iterator that fetches its items as needed. After an error, iterating again continues where it stopped."""
 
     def __init__(self, listing: "_core.Listing[Any]", run: Run, selection: Selection) -> None:
         self._listing, self._run = listing, run
-        self._token = self._next_token = selection.token
-        self._items: Iterator[T_co] = iter(())
-        """The items that come before the token moves on."""
-        self._later: list[T_co] = []
-        """The items that come after that."""
-        self._has_limit = selection.limit is not None
-        self._is_complete = selection.limit == 0
+        self._token, self._has_limit = selection.token, selection.limit is not None
+        self._at: _Position[T_co] = _Position(0, iter(()), selection.token, is_complete=selection.limit == 0)
 
     @property
     def token(self) -> bytes:
@@ -68,29 +78,39 @@ class AsyncCursor(ABC, Generic[T_co]):
 
     def close(self) -> None:
         """Ends the iteration, also if another thread or task waits in it."""
-        self._is_complete, self._next_token, self._items, self._later = True, self._token, iter(()), []
+        self._at = _Position(0, iter(()), self._token, is_complete=True)
         self._listing.close()
 
     @abstractmethod
-    def _queue(self, page: Any) -> None:
-        """Takes in the next answer."""
+    def _after(self, at: _Position[Any], page: Any) -> _Position[T_co]:
+        """The position at the beginning of the next page."""
+
+    async def _advance(self) -> bool:
+        """Goes on after the last of the items. Returns false at the end."""
+        at = self._at
+        self._token = at.token
+        if at.later:
+            following = replace(at, items=iter(at.later), later=())
+        elif at.is_complete:
+            self.close()
+            return False
+        else:
+            await self._run(self._listing.fetch(at.pages))
+            following = self._after(at, page) if self._at is at and (page := self._listing.page()) else at
+        # Another thread or task may have moved or closed the cursor meanwhile.
+        if self._at is at:
+            self._at = following
+        return True
 
     def __aiter__(self: _Self) -> _Self:
         return self
 
     async def __anext__(self) -> T_co:
         while True:
-            for item in self._items:
+            for item in self._at.items:
                 return item
-            self._token = self._next_token
-            if later := self._later:
-                return later.pop()
-            if self._is_complete:
-                self.close()
+            if not await self._advance():
                 raise StopAsyncIteration
-            await self._run(self._listing.fetch())
-            if (page := self._listing.take()) and not self._is_complete:
-                self._queue(page)
 
     async def __aenter__(self: _Self) -> _Self:
         return self
@@ -102,21 +122,19 @@ class AsyncCursor(ABC, Generic[T_co]):
 class Records(AsyncCursor[Record]):
     """A range or a scan."""
 
-    def _queue(self, page: "_core._Page") -> None:
-        records, self._next_token, self._is_complete = page
-        if records and self._has_limit and self._is_complete:
-            self._later = [records.pop()]
-        self._items = iter(records)
+    def _after(self, at: _Position[Record], page: "_core._Page") -> _Position[Record]:
+        records, token, is_complete = page
+        later = [records.pop()] if records and self._has_limit and is_complete else []
+        return _Position(at.pages + 1, iter(records), token, later, is_complete)
 
 
 class Watch(AsyncCursor[Event]):
-    _is_live = False
-
-    def _queue(self, page: "_core._Notice") -> None:
+    def _after(self, at: _Position[Event], page: "_core._Notice") -> _Position[Event]:
         partition, reset, records, details, token, live = page
         events: list[Event] = [Reset(partition)] if reset else []
         events += (Change(record, partition, *more) for record, more in zip(records, details, strict=True))
-        self._items, self._next_token = iter(events), token or self._next_token
+        token = token or at.token
         # Without a token, a stream that is opened again would start at a later point.
-        if live and self._next_token and not self._is_live:
-            self._is_live, self._later = True, [Live()]
+        is_live = at.is_live or (live and bool(token))
+        later = [Live()] if is_live and not at.is_live else []
+        return _Position(at.pages + 1, iter(events), token, later, is_live=is_live)

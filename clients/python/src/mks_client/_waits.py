@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol, TypeVar, cast
 
 from . import _core
+from ._failures import error_of, log_attempts
 
 T = TypeVar("T")
 
@@ -54,7 +55,11 @@ class _Calls:
     def deliver(self, outcomes: list[tuple[int, bool, Any]]) -> None:
         for number, has_succeeded, outcome in outcomes:
             if (future := self.futures.get(number)) is not None and not future.done():
-                (future.set_result if has_succeeded else future.set_exception)(outcome)
+                if has_succeeded:
+                    future.set_result(outcome)
+                else:
+                    future.set_exception(error_of(outcome) if isinstance(outcome, _core.Failure) else outcome)
+        log_attempts()
 
 
 class _AsyncioCalls(_Calls):
@@ -82,6 +87,10 @@ class _GeventCalls(_Calls):
         super().__init__()
         self._loop = hub.loop
         self._watcher = hub.loop.io(self.inbox.fileno(), 1)
+        # gevent never frees the hub of a thread that has ended. It only takes its loop away.
+        for reference in _calls.keyrefs():
+            if getattr(other := reference(), "loop", self._loop) is None:
+                _calls.pop(other, None)
 
     def drain(self) -> None:
         if self.inbox.is_inherited:
@@ -138,4 +147,10 @@ async def blocking(call: "_core.Call[T]") -> T:
     # gunicorn patches a worker after it has loaded the application, so this is checked for each call.
     if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("socket") and sys.platform != "win32":
         return _calls_of(sys.modules["gevent"].get_hub(), _GeventCalls).wait(call)
-    return call.wait()
+    try:
+        return call.wait()
+    except _core.Failure as failure:
+        error = error_of(failure)
+    finally:
+        log_attempts()
+    raise error
