@@ -86,8 +86,27 @@ jobs:
             !dist/*.whl
           if-no-files-found: error
 
-  wheels:
+  # A wheel contains compiled crates, so it passes on their licences.
+  notices:
     needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+      - run: |
+          cargo install --locked --debug --features cli "cargo-about@$(sed -n 's/^cargo_about_version=//p' deploy/commands.sh)"
+          deploy/notices >LICENSE-THIRD-PARTY
+      - uses: actions/upload-artifact@v4
+        with:
+          name: notices
+          path: LICENSE-THIRD-PARTY
+          if-no-files-found: error
+
+  wheels:
+    needs: notices
     strategy:
       fail-fast: false
       matrix:
@@ -101,6 +120,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: notices
+          path: clients/python
       - uses: PyO3/maturin-action@v1
         with:
           working-directory: clients/python
