@@ -36,7 +36,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The minimum length of a hash prefix that identifies a plugin.
 const DIGITS_MIN: usize = 8;
 /// How long a command for keyspaces waits until all nodes have a plugin, beyond the time to compile it.
-const ARMING_WAIT: Duration = Duration::from_secs(30);
+/// Nodes compile at a low priority, so a busy one takes much longer than the first.
+const ARMING_WAIT: Duration = Duration::from_mins(2);
 
 /// The subcommands of `mks plugin` that call a node.
 #[derive(Clone, Debug, Subcommand)]
