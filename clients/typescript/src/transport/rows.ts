@@ -91,7 +91,7 @@ class Reader extends BinaryReader {
     let key = EMPTY;
     let sortKey = EMPTY;
     let found = ABSENT;
-    for (const end = this.#fieldEnd(); this.pos < end; ) {
+    for (const end = this.#fieldEnd(); this.pos < end;) {
       const tag = this.uint32();
       if (tag === ITEM.key) key = this.copy();
       else if (tag === ITEM.sortKey) sortKey = this.copy();
@@ -103,7 +103,7 @@ class Reader extends BinaryReader {
 
   result(): Results["results"][number] {
     let result = {};
-    for (const end = this.#fieldEnd(); this.pos < end; ) {
+    for (const end = this.#fieldEnd(); this.pos < end;) {
       const tag = this.uint32();
       if (tag === RESULT.found) result = { found: this.#record() };
       else if (tag === RESULT.error) result = { error: kv.ErrorDetail.decode(this.bytes()) };
@@ -115,7 +115,7 @@ class Reader extends BinaryReader {
   #record(): Found {
     let versions: Version[] = [];
     let context = EMPTY;
-    for (const end = this.#fieldEnd(); this.pos < end; ) {
+    for (const end = this.#fieldEnd(); this.pos < end;) {
       const tag = this.uint32();
       if (tag === RECORD.version) versions = [this.#version(), ...versions];
       else if (tag === RECORD.sibling) versions.push(this.#version());
@@ -127,7 +127,7 @@ class Reader extends BinaryReader {
 
   #version(): Version {
     const version = { value: EMPTY, written: 0n, expires: undefined as Date | undefined, revision: 0n };
-    for (const end = this.#fieldEnd(); this.pos < end; ) {
+    for (const end = this.#fieldEnd(); this.pos < end;) {
       const tag = this.uint32();
       if (tag === VERSION.value) version.value = this.copy();
       else if (tag === VERSION.written) version.written = this.fixed64() as bigint;

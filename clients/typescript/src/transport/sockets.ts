@@ -32,7 +32,9 @@ export class Sockets {
           // The kernel of a frozen machine accepts connections. grpc-js would wait for its first frame without end.
           let secured: Socket | undefined;
           limit(socket, () => Boolean(secured?.bytesRead));
-          const connected = await current()._createSecureConnector(...target).connect(socket);
+          const connected = await current()
+            ._createSecureConnector(...target)
+            .connect(socket);
           secured = connected.socket;
           return connected;
         },
