@@ -3,7 +3,7 @@
 //! This crate has no rules of its own. It converts arguments and results, and runs the client's futures beside Python's
 //! threads, event loops and forks. The package checks arguments, and calls the functions that users pass.
 //!
-//! Each operation returns a [`call::Call`]. Python either waits for it, or hands it to the [`inbox::Inbox`] of its
+//! Each operation returns a `Call`. Python either waits for it, or hands it to the `Inbox` of its
 //! event loop. No thread of this crate ever needs the interpreter.
 //!
 //! This crate calls no code that is written in Python, not even a generator. Before Python 3.14, the interpreter's exit
