@@ -37,6 +37,15 @@ def test_iterators_continue_when_their_node_freezes(faulty):
     assert [record.sort_key.decode() for record in paged] == [sort for key, sort in values if key == "p0"]
 
 
+def test_an_idle_watch_leaves_a_frozen_node_after_the_other_calls_have_left_it(faulty):
+    with Client(faulty.addresses, keyspace=faulty.keyspace(), **TIMEOUTS) as client:
+        watch = client.watch("watched")
+        assert Live() in watch
+        with faulty.node(client.address).paused():
+            eventually("a put is acknowledged", lambda: is_put(client, "watched", "after"))
+            assert any(isinstance(event, Change) and event.record.text == "after" for event in watch)
+
+
 def is_put(client, key, value):
     try:
         return client.put(key, value)

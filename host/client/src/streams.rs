@@ -134,11 +134,18 @@ impl Watch {
 #[derive(Debug)]
 struct ResumingStream<T> {
     client: Client,
-    /// The stream, and the address of its node.
-    open: Option<(Streaming<T>, String)>,
+    open: Option<OpenStream<T>>,
     has_begun: bool,
     /// The time that the request gives a node for each message.
     deadline: Option<Duration>,
+}
+
+#[derive(Debug)]
+struct OpenStream<T> {
+    stream: Streaming<T>,
+    address: String,
+    /// hyper takes a connection with one stream and no channel for idle, and stops the pings that detect a frozen node.
+    _channel: Channel,
 }
 
 impl<T> ResumingStream<T> {
@@ -155,7 +162,7 @@ impl<T> ResumingStream<T> {
         let mut backoff = BUSY_BACKOFF;
         loop {
             let received = match &mut self.open {
-                Some((stream, address)) => receive(stream).await.map_err(|status| stream_error(address, status)),
+                Some(open) => receive(&mut open.stream).await.map_err(|status| stream_error(&open.address, status)),
                 None => self.begin(|kv| call(kv, request.clone())).await,
             };
             let Err(error) = &received else { return received };
@@ -185,13 +192,13 @@ impl<T> ResumingStream<T> {
         let missed_quorum = OnceLock::new();
         let fails_over = self.deadline.is_none();
         let missed = &missed_quorum;
-        let attempt = |address: &str, channel| {
-            let response = call(kv_client(channel));
+        let attempt = |address: &str, channel: Channel| {
+            let response = call(kv_client(channel.clone()));
             let address = address.to_owned();
             async move {
                 let mut stream = response.await?.into_inner();
                 match receive(&mut stream).await {
-                    Ok(first) => Ok(Response::new((first, (stream, address)))),
+                    Ok(first) => Ok(Response::new((first, OpenStream { stream, address, _channel: channel }))),
                     Err(status) if fails_over && is_quorum_missed(&status.clone().into()) => {
                         Err(Status::unavailable(missed.get_or_init(|| status).message()))
                     }
