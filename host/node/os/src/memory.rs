@@ -31,6 +31,16 @@ const EXTRA_READERS: RangeInclusive<usize> = 4..=64;
 /// The memory of such a thread: its stack, and the pages that the allocator keeps for it.
 const THREAD_BYTES: usize = 1 << 20;
 
+/// Tells the kernel to give this process no further transparent huge pages.
+pub fn refuse_huge_pages() {
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "the standard library does not have this call")]
+    // SAFETY: the call takes only numbers, and changes no memory of the process.
+    unsafe {
+        libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize);
+    }
+}
+
 /// The memory that each component of a node may use, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {

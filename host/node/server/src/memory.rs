@@ -1,7 +1,7 @@
 //! Applies the memory budget at startup, and keeps the metadata cache within it.
 
 use anyhow::Context as _;
-use mks_os::memory::Budget;
+use mks_os::memory::{Budget, refuse_huge_pages};
 use mks_runtime::driver::disk::SharedMetaCache;
 use mks_runtime::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
 use std::ffi::c_long;
@@ -21,6 +21,8 @@ pub(super) fn apply(budget: &Budget) {
     if let Some(limit) = budget.limit {
         if limit < SMALL_LIMIT_BYTES {
             mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_immediate_size, LARGE_BLOCK_KIB);
+            // Partly used huge pages would add tens of MiB to the peak.
+            refuse_huge_pages();
         }
         tracing::info!(
             limit_mib = limit >> 20,
