@@ -4,7 +4,7 @@
 //! the items before it allocates any.
 
 use crate::status_of;
-use crate::v1::{BatchIfRequest, BatchRequest, ErrorDetail, GetManyRequest, SessionRequest};
+use crate::v1::{BatchIfRequest, BatchRequest, ErrorDetail, GetManyRequest, SessionRequest, TransactRequest};
 use bytes::Buf;
 use prost::{Message, decode_length_delimiter};
 use std::any::TypeId;
@@ -24,8 +24,8 @@ const BUFFER_BYTES: usize = 256;
 const YIELD_BYTES: usize = 32 << 10;
 
 /// The protobuf field numbers that lead to the batch items in a stream message, outermost first:
-/// `SessionRequest.operations`, then `SessionOperation.batch` or `batch_if`, then the `items` of that batch.
-const SESSION_ITEMS: [&[usize]; 3] = [&[1], &[5, 11], &[1]];
+/// `SessionRequest.operations`, then `SessionOperation.batch`, `batch_if` or `transact`, then its `items`.
+const SESSION_ITEMS: [&[usize]; 3] = [&[1], &[5, 11, 17], &[1]];
 /// The field number of the items of a batch, and of the keys of a `GetManyRequest`.
 const BATCH_ITEMS: [&[usize]; 1] = [&[1]];
 
@@ -104,7 +104,7 @@ fn item_path<U: 'static>() -> &'static [&'static [usize]] {
     match TypeId::of::<U>() {
         id if id == TypeId::of::<SessionRequest>() => &SESSION_ITEMS,
         id if id == TypeId::of::<BatchRequest>() || id == TypeId::of::<BatchIfRequest>() => &BATCH_ITEMS,
-        id if id == TypeId::of::<GetManyRequest>() => &BATCH_ITEMS,
+        id if id == TypeId::of::<GetManyRequest>() || id == TypeId::of::<TransactRequest>() => &BATCH_ITEMS,
         _ => &[],
     }
 }

@@ -24,8 +24,8 @@ use mks_proto::v1::{
     Key, LoadReport, LoadReportRequest, NodeReport, PeerKey, PeerMessage, PeerRepairRequest, PluginLogReport,
     PluginLogRequest, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse,
     Read, RepairProgress, ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult, TouchRequest,
-    Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found,
-    written,
+    TransactRequest, TransactResponse, Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write,
+    WriteResponse, Written, found, written,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -295,6 +295,10 @@ impl Kv for Service {
     }
 
     async fn apply_keeping_ttl(&self, _: Request<ApplyKeepingTtlRequest>) -> Result<Response<ApplyResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn transact(&self, _: Request<TransactRequest>) -> Result<Response<TransactResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 

@@ -442,6 +442,8 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         }
         // These operations name no individual keys. For range reads and scans, `lists::parts` finds the keys.
         Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => Vec::new(),
+        // Transactions have a history of their own.
+        Operation::Transaction { .. } | Operation::Step(_) => Vec::new(),
         Operation::PutState { key, state } => vec![(key, Action::Write(Some(exported_value(state))))],
         Operation::Touch { .. } => unreachable!("touches have their own history"),
     }

@@ -168,7 +168,7 @@ fn record_results(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
             Some(Answer::Ranged(page)) => page.into(),
             Some(Answer::NotFound(_)) => Outcome::Absent,
             Some(Answer::Error(detail)) => conflict(&detail).unwrap_or(Outcome::Failed(detail.reason)),
-            Some(Answer::Batch(_) | Answer::Applied(_) | Answer::Viewed(_)) | None => {
+            Some(Answer::Batch(_) | Answer::Applied(_) | Answer::Viewed(_) | Answer::Transacted(_)) | None => {
                 Outcome::Failed("NONSENSE".to_owned())
             }
         };

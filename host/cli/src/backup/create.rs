@@ -11,14 +11,16 @@ use bytes::Bytes;
 use clap::Args;
 use mks_backup::{
     BackupSource, Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, Segment, Segmented,
-    SourceError,
+    SnapshotCall, SourceError,
 };
 use mks_client::{Client, Error, Retry};
 use mks_format::pack;
-use mks_logic::model::id::PartitionId;
+use mks_logic::model::id::{Epoch, PartitionId};
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
-use mks_proto::v1::{CompletedBackup, DescribeRequest, ReadPluginRequest, ReportRequest, RingRange, RingRequest};
+use mks_proto::v1::{
+    CompletedBackup, DescribeRequest, ReadPluginRequest, ReportRequest, RingRange, RingRequest, SnapshotRequest,
+};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -103,6 +105,15 @@ impl BackupSource for ClusterSource {
         let ask = |mut backup: Backup| async move { backup.describe(with_author(DescribeRequest {})).await };
         let described = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
         Catalog::from_bytes(&described.catalog).map_err(|error| self.fatal(error.to_string()))
+    }
+
+    async fn snapshot(&self, id: u128, call: SnapshotCall) -> Result<Epoch, SourceError> {
+        let ask = |mut backup: Backup| async move {
+            let (anew, close) = (call == SnapshotCall::Begin, call == SnapshotCall::Close);
+            backup.snapshot(SnapshotRequest { backup: id.to_be_bytes().to_vec().into(), anew, close }).await
+        };
+        let answer = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
+        Ok(Epoch(answer.snapshot))
     }
 
     async fn pack(&self, pack: Pack) -> Result<Packed, SourceError> {

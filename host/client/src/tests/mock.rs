@@ -261,6 +261,7 @@ impl_kv! {
         delete_if(v1::DeleteIfRequest) -> v1::WriteResponse,
         delete_range(v1::DeleteRangeRequest) -> v1::DeleteRangeResponse,
         batch_if(v1::BatchIfRequest) -> v1::BatchResponse,
+        transact(v1::TransactRequest) -> v1::TransactResponse,
         apply(v1::ApplyRequest) -> v1::ApplyResponse;
     refused:
         scan(v1::ScanRequest) -> Messages<v1::ScanResponse>,

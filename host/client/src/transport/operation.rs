@@ -63,6 +63,7 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::ApplyAndView(request) => kv.apply_and_view(request).await?.map(Answer::Applied),
         Operation::ApplyIf(request) => kv.apply_if(request).await?.map(Answer::Applied),
         Operation::ApplyKeepingTtl(request) => kv.apply_keeping_ttl(request).await?.map(Answer::Applied),
+        Operation::Transact(request) => kv.transact(request).await?.map(Answer::Transacted),
         Operation::Touch(request) => kv.touch(request).await?.map(Answer::Written),
         Operation::PutKeepingTtl(request) => kv.put_keeping_ttl(request).await?.map(Answer::Written),
     })
@@ -90,6 +91,7 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => {
             (apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[])
         }
+        Operation::Transact(request) => (request.items.first().and_then(|item| item.key.as_ref()), &[], &[]),
         Operation::Batch(batch) => (None, &batch.items, &[]),
         Operation::BatchIf(batch) => (None, &[], &batch.items),
     };
@@ -122,6 +124,7 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
         | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { apply, .. })
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => &mut apply.get_or_insert_default().options,
         Operation::PutKeepingTtl(request) => &mut request.put.get_or_insert_default().options,
+        Operation::Transact(request) => &mut request.options,
         Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,
         Operation::DeleteIf(request) => &mut request.delete.get_or_insert_default().options,
         Operation::Get(_) | Operation::View(_) | Operation::Range(_) => return None,

@@ -25,6 +25,8 @@ pub(super) enum Class {
     Write,
     /// A write that reads the stored value first.
     Update,
+    /// A transaction or one of its steps, which may wait for other transactions.
+    Transaction,
     Range,
     Scan,
     Watch,
@@ -32,12 +34,12 @@ pub(super) enum Class {
 
 impl Class {
     pub(super) const fn writes(self) -> bool {
-        matches!(self, Self::Write | Self::Update)
+        matches!(self, Self::Write | Self::Update | Self::Transaction)
     }
 
     /// Whether a request holds a stored value in any kind of keyspace.
     pub(super) const fn finds_value(self) -> bool {
-        matches!(self, Self::Read | Self::Update)
+        matches!(self, Self::Read | Self::Update | Self::Transaction)
     }
 }
 
@@ -58,6 +60,7 @@ impl FlowId {
             Operation::List(_) if request.operation.kind() == OperationKind::Range => Class::Range,
             Operation::List(_) | Operation::Pack(_) => Class::Scan,
             Operation::Watch(_) => Class::Watch,
+            Operation::Transaction { .. } | Operation::Step(_) => Class::Transaction,
             operation if operation.reads() => Class::Read,
             Operation::Touch { .. } | Operation::Apply { .. } | Operation::PutState { .. } => Class::Update,
             Operation::Put { .. } if request.keeps_ttl => Class::Update,
@@ -132,6 +135,7 @@ pub(super) fn turn_key(operation: &Operation) -> u64 {
         Target::Key(key, _) => of_key(key),
         Target::Span(span) => xxh3_64(&span.start[..partition_key_end(&span.start).unwrap_or(span.start.len())]),
         Target::Items(items) => items.first().map_or(0, |item| of_key(&item.key)),
+        Target::Transaction(items) => items.first().map_or(0, |item| of_key(&item.key)),
     }
 }
 
@@ -141,5 +145,6 @@ pub(super) fn named_key(operation: &Operation) -> Option<Key> {
         Target::Key(key, _) => Some(key.clone()),
         Target::Span(span) => Key::from_engine_key(&span.start[..partition_key_end(&span.start)?]),
         Target::Items(items) => items.first().map(|item| item.key.clone()),
+        Target::Transaction(items) => items.first().map(|item| item.key.clone()),
     }
 }

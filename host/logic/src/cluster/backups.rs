@@ -2,12 +2,13 @@
 
 pub(super) mod details;
 pub(super) mod makers;
+pub(super) mod snapshots;
 mod history;
 
 use super::names::check_name;
 use super::{
     Applied, BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, BACKUP_LEVEL, BACKUP_MAKERS_LEVEL, Keyspace, REASON_BYTES_MAX,
-    Refusal, State,
+    Refusal, State, TRANSACTION_LEVEL,
 };
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
@@ -115,37 +116,94 @@ pub struct BeginRestore {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum BackupChange {
     /// Creates or alters the schedule of a target. `at_ms` is the proposer's wall clock.
-    SetSchedule { target: String, timing: Timing, at_ms: u64 },
+    SetSchedule {
+        target: String,
+        timing: Timing,
+        at_ms: u64,
+    },
     /// Removes a schedule. Its backups stay.
-    RemoveSchedule { target: String },
+    RemoveSchedule {
+        target: String,
+    },
     /// A backup of all keyspaces is complete. `schedule` is `None` if an operator took it.
-    Completed { schedule: Option<String>, backup: Completed },
+    Completed {
+        schedule: Option<String>,
+        backup: Completed,
+    },
     /// A scheduled backup, or the deletion of older ones, has failed.
-    Failed { schedule: String, reason: String },
+    Failed {
+        schedule: String,
+        reason: String,
+    },
     /// Closes a keyspace for a restore. Repeating it changes nothing.
     BeginRestore(BeginRestore),
     /// A restore has written the first `done` objects of a keyspace.
-    Restored { keyspace: KeyspaceId, id: u128, done: u64 },
+    Restored {
+        keyspace: KeyspaceId,
+        id: u128,
+        done: u64,
+    },
     /// Opens keyspaces to clients again, all at once. Each comes with its [`Restore::id`].
-    EndRestore { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool },
+    EndRestore {
+        keyspaces: BTreeMap<KeyspaceId, u128>,
+        is_aborted: bool,
+    },
     /// [`Self::SetSchedule`] with options. This and all following changes need [`BACKUP_DETAILS_LEVEL`].
-    SetScheduleWith { target: String, timing: Timing, options: ScheduleOptions, at_ms: u64 },
+    SetScheduleWith {
+        target: String,
+        timing: Timing,
+        options: ScheduleOptions,
+        at_ms: u64,
+    },
     /// A schedule has a backup in the repository with this id. `lacking` says which keyspaces the backup lacks.
-    Saved { schedule: String, backup: Completed, repository: u128, lacking: Option<String> },
+    Saved {
+        schedule: String,
+        backup: Completed,
+        repository: u128,
+        lacking: Option<String>,
+    },
     /// The leader has read a share of the objects of a schedule's repository.
-    Checked { schedule: String, cursor: u64, damage: Option<String> },
+    Checked {
+        schedule: String,
+        cursor: u64,
+        damage: Option<String>,
+    },
     /// Opens the complete keyspaces of a restore that lacks others, and remembers them.
-    OpenEarly { keyspaces: BTreeMap<KeyspaceId, u128> },
+    OpenEarly {
+        keyspaces: BTreeMap<KeyspaceId, u128>,
+    },
     /// [`Self::EndRestore`] of a restore that has opened the keyspaces `opened_early` before. It forgets them.
-    EndRestoreWith { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool, opened_early: BTreeSet<KeyspaceId> },
+    EndRestoreWith {
+        keyspaces: BTreeMap<KeyspaceId, u128>,
+        is_aborted: bool,
+        opened_early: BTreeSet<KeyspaceId>,
+    },
     /// The process with this random mark begins a scheduled backup. This and all following changes need
     /// [`BACKUP_MAKERS_LEVEL`].
-    Begin { maker: u64 },
+    Begin {
+        maker: u64,
+    },
     /// The repository of a schedule has these `backups` of a clone, or none.
-    FoundClone { schedule: String, backups: Option<String> },
+    FoundClone {
+        schedule: String,
+        backups: Option<String>,
+    },
     /// An operator has deleted a backup. `remaining` is the newest one of its repository that can stand in for it.
     /// This needs [`BACKUP_EVENTS_LEVEL`].
-    Deleted { backup: Completed, remaining: Option<Completed> },
+    Deleted {
+        backup: Completed,
+        remaining: Option<Completed>,
+    },
+    /// Opens or renews the snapshot of the backup with this id. With `anew`, a new one replaces an open one. This and
+    /// all following changes need [`TRANSACTION_LEVEL`].
+    OpenSnapshot {
+        backup: u128,
+        anew: bool,
+        at_ms: u64,
+    },
+    CloseSnapshot {
+        backup: u128,
+    },
 }
 
 impl Timing {
@@ -185,6 +243,7 @@ impl BackupChange {
             Self::OpenEarly { .. } | Self::EndRestoreWith { .. } => BACKUP_DETAILS_LEVEL,
             Self::Begin { .. } | Self::FoundClone { .. } => BACKUP_MAKERS_LEVEL,
             Self::Deleted { .. } => BACKUP_EVENTS_LEVEL,
+            Self::OpenSnapshot { .. } | Self::CloseSnapshot { .. } => TRANSACTION_LEVEL,
         }
     }
 }
@@ -252,6 +311,13 @@ impl State {
                 self.backup_makers.clones.extend(backups.as_deref().map(|names| (schedule.clone(), shortened(names))));
             }
             BackupChange::Deleted { backup, remaining } => self.forget_backup(backup, remaining.as_ref())?,
+            BackupChange::OpenSnapshot { backup, anew, at_ms } => {
+                if *anew {
+                    self.close_snapshot(*backup);
+                }
+                self.open_snapshot(*backup, *at_ms);
+            }
+            BackupChange::CloseSnapshot { backup } => self.close_snapshot(*backup),
             BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
             BackupChange::Restored { keyspace, id, done } => {
                 self.restore_of(*keyspace, *id)?;

@@ -59,6 +59,9 @@ pub const REMOVALS_LEVEL: u32 = 9;
 /// From this feature level on, a coordinator tells the owners when it no longer needs their answers to a read.
 pub const CANCEL_LEVEL: u32 = 9;
 
+/// From this feature level on, clients can run transactions, and backups read snapshots.
+pub const TRANSACTION_LEVEL: u32 = 9;
+
 /// From this feature level on, keyspaces of data types may have documents and validators.
 pub const DOCUMENTS_LEVEL: u32 = 8;
 

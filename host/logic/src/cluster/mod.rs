@@ -35,6 +35,7 @@ mod tests;
 
 pub use backups::details::{BackupDetails, KeptPeriods, ScheduleDetails, ScheduleOptions};
 pub use backups::makers::BackupMakers;
+pub use backups::snapshots::{SNAPSHOT_LEASE_MS, Snapshot};
 pub use backups::{
     BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
 };
@@ -49,7 +50,7 @@ pub use level::{
     FENCE_LEVEL, FILL_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOGOUT_LEVEL, LOSSES_LEVEL,
     LOST_RECORDS_LEVEL, ORDER_LEVEL, OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PEER_REPAIR_LEVEL, PLUGIN_USES_LEVEL,
     PURGE_LEVEL, REBUILD_LEVEL, RECOVERY_LEVEL, REGIONS_LEVEL, REMOVALS_LEVEL, REVERT_LEVEL, SERVING_LEVEL,
-    SURVIVOR_REBUILD_LEVEL, TOKEN_EVICTION_LEVEL, WATCH_RESET_LEVEL,
+    SURVIVOR_REBUILD_LEVEL, TOKEN_EVICTION_LEVEL, TRANSACTION_LEVEL, WATCH_RESET_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
@@ -183,6 +184,8 @@ pub struct State {
     /// The keyspaces that the whole survivors of [`Generation::merging`] have only gained, where another survivor is
     /// damaged. Empty below the feature level [`LOST_RECORDS_LEVEL`].
     pub gained_by_survivors: BTreeSet<(PartitionId, KeyspaceId, NodeId)>,
+    /// The snapshots of running backups, oldest first. Empty below the feature level [`TRANSACTION_LEVEL`].
+    pub snapshots: Vec<Snapshot>,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.

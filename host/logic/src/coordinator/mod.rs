@@ -1,4 +1,5 @@
-//! The state machines of single client operations: quorum counting, puts, gets, pages, batches and watches.
+//! The state machines of single client operations: quorum counting, puts, gets, pages, batches, transactions and
+//! watches.
 //!
 //! The state machines have no access to the cluster state or to other operations. [`crate::node`] connects them to
 //! both.
@@ -12,4 +13,5 @@ pub mod votes;
 pub mod get;
 pub mod list;
 pub mod batch;
+pub mod transaction;
 pub mod subscription;

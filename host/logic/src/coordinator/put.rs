@@ -373,7 +373,7 @@ impl WriteOp {
         }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
-            WriteOutcome::Stored => self.count_stored(i, KnownDelete::default()),
+            WriteOutcome::Stored | WriteOutcome::StoredUnseen => self.count_stored(i, KnownDelete::default()),
             WriteOutcome::StoredAfter(delete) => self.count_stored(i, *delete),
             WriteOutcome::Overruled => {
                 self.is_overruled = true;

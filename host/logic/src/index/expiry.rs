@@ -7,12 +7,19 @@
 //! Entries are stored in [`Table::Digests`](crate::port::Table::Digests). The batch that writes a record also replaces
 //! the record's entry, so renewing a value adds no further entry. Earlier releases do not maintain the index, so a
 //! reader of the index must check the record.
+//!
+//! A record on which transactions keep something is listed under one of two special seconds instead.
 
 use crate::model::id::PartitionId;
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 const ENTRIES: u8 = 8;
+
+/// The second of the records with an intent or a note. No purge gets that far, but a starting node reads them.
+pub const UNSETTLED_S: u32 = u32::MAX - 1;
+/// The second of the other records with saved values. Each purge reads them, and drops the values that it can.
+pub const SAVED_S: u32 = 1;
 
 /// Builds a record's key in the expiry index. The record counts as expired from the Unix second `expires_s` on.
 #[must_use]
@@ -41,6 +48,12 @@ pub fn entries_span(partition: PartitionId, wall_ms: u64) -> (Bytes, Bytes) {
     let last = u32::try_from(wall_ms / 1_000).unwrap_or(u32::MAX);
     // The nine `0xFF` bytes sort after every record's storage key, because no record has the keyspace id `u32::MAX`.
     (entry_key(partition, 0, &[]), entry_key(partition, last, &[u8::MAX; 9]))
+}
+
+/// The key range of a partition's index entries for the records with an intent or a note.
+#[must_use]
+pub fn unsettled_span(partition: PartitionId) -> (Bytes, Bytes) {
+    (entry_key(partition, UNSETTLED_S, &[]), entry_key(partition, UNSETTLED_S + 1, &[]))
 }
 
 #[cfg(test)]

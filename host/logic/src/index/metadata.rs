@@ -11,6 +11,7 @@ mod table;
 pub use fingerprint::Fingerprint;
 pub use table::{META_BYTES, MetaTable};
 
+use crate::index::expiry::{SAVED_S, UNSETTLED_S};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch};
 use crate::model::lineage;
@@ -72,9 +73,13 @@ pub struct RecordMeta {
 }
 
 /// The latest expiry time among the record's values, in Unix seconds. Values without a TTL are ignored. Zero if no
-/// value has a TTL.
+/// value has a TTL. A record with holds has a special second of the [expiry index](super::expiry).
 #[must_use]
 pub fn expires_s(record: &Record) -> u32 {
+    if record.has_holds() {
+        let is_unsettled = record.versions().iter().any(|version| version.holds().is_unsettled());
+        return if is_unsettled { UNSETTLED_S } else { SAVED_S };
+    }
     let latest_ms = lineage::alive(record.versions(), 0).map(|version| version.expires_ms).max().unwrap_or(0);
     u32::try_from(latest_ms.div_ceil(1_000)).unwrap_or(u32::MAX)
 }

@@ -25,7 +25,9 @@ impl PurgeEntries {
     #[must_use]
     pub fn of(record: &Record) -> Self {
         let versions = record.versions();
-        let deleted = if record.is_absent(0) {
+        let deleted = if record.has_holds() {
+            None
+        } else if record.is_absent(0) {
             versions.iter().map(|version| version.epoch).max()
         } else {
             let is_delete = |latest: &&Version| latest.is_tombstone() && !Version::is_marker(latest.dot);

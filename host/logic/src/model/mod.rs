@@ -5,6 +5,7 @@ pub mod id;
 pub mod kind;
 pub mod time;
 pub mod context;
+pub mod holds;
 pub mod trail;
 pub mod limits;
 pub mod version;

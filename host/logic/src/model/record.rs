@@ -8,7 +8,7 @@
 //!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff |
 //!        if they have `FLAG_EXPIRED_BY`: varint expired_by | if they have `FLAG_CHANGED`: varint changed |
 //!        if the flags have `FLAG_TRAIL`: an encoded `Trail`, with its attempts if they have `FLAG_ATTEMPTS`,
-//!        and with its answers if they have `FLAG_ANSWERS`
+//!        and with its answers if they have `FLAG_ANSWERS`, and in format 8 with its `Holds`
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
@@ -28,6 +28,7 @@
 //! version without deleting that version's siblings.
 
 use crate::model::context::{Context, MalformedContext, get_varint, put_varint};
+use crate::model::holds::Holds;
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
 use crate::model::lineage;
 use crate::model::time::Hlc;
@@ -52,9 +53,10 @@ pub const FORMAT_ATTEMPTS: u8 = 5;
 pub const FORMAT_ANSWERS: u8 = 6;
 /// The format byte of a record whose [`Lineage`] trims, or has a time of expiry or of change.
 pub const FORMAT_ERASURE: u8 = 7;
+/// The format byte of a record on which transactions keep something ([`Holds`]).
+pub const FORMAT_HOLDS: u8 = 8;
 
-const FORMATS: [u8; 7] =
-    [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, FORMAT_ATTEMPTS, FORMAT_ANSWERS, FORMAT_ERASURE];
+const FORMATS: core::ops::RangeInclusive<u8> = FORMAT..=FORMAT_HOLDS;
 
 /// The longest metadata of a version without a trail: nine varints, three words and the flags.
 const VERSION_BYTES_MAX: usize = 9 * 10 + 3 * 8 + 1;
@@ -181,10 +183,18 @@ impl Record {
         lineage::alive(&self.versions, wall_ms).next().is_none()
     }
 
+    /// Whether transactions keep something on the key.
+    #[must_use]
+    pub fn has_holds(&self) -> bool {
+        self.versions.iter().any(|version| !version.holds().is_empty())
+    }
+
     /// The earliest storage format that can hold the record.
     fn format(&self) -> u8 {
         let is_recent = |lineage: Lineage| lineage.trims || lineage.expired_by.max(lineage.changed) != Hlc::ZERO;
-        if self.versions.iter().any(|version| is_recent(version.lineage)) {
+        if self.has_holds() {
+            FORMAT_HOLDS
+        } else if self.versions.iter().any(|version| is_recent(version.lineage)) {
             FORMAT_ERASURE
         } else if self.versions.iter().any(has_answers) {
             FORMAT_ANSWERS
@@ -262,6 +272,9 @@ impl Record {
             encode_version(version, &mut out);
             if let Some(trail) = &version.trail {
                 trail.encode(&mut out);
+                if self.has_holds() {
+                    trail.holds().encode(&mut out);
+                }
             }
         }
         if !self.superseded.is_empty() {
@@ -327,7 +340,7 @@ impl Record {
         let count = get_varint(&mut meta)?;
         let mut versions: Vec<Version> = Vec::with_capacity(usize::from(count > 0));
         for _ in 0..count {
-            let version = decode_version(&mut meta, &mut at)?;
+            let version = decode_version(&mut meta, &mut at, format)?;
             if versions.last().is_some_and(|last| last.dot >= version.dot) {
                 return Err(DecodeError::Malformed);
             }
@@ -384,7 +397,7 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
     }
 }
 
-fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, DecodeError> {
+fn decode_version(meta: &mut Bytes, values: &mut Bytes, format: u8) -> Result<Version, DecodeError> {
     let dot = Dot {
         node: NodeId(get_varint(meta)?),
         incarnation: Incarnation(get_varint(meta)?),
@@ -400,18 +413,21 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
         0 => (Lineage::NONE, flags),
         _ => (decode_lineage(meta, flags)?, flags & !(FLAG_LINEAGE | FLAG_TRIMS | FLAG_EXPIRED_BY | FLAG_CHANGED)),
     };
-    let trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0, flags & FLAG_ANSWERS != 0) {
-        (true, has_attempts, false) => Some(Arc::new(Trail::decode(meta, has_attempts)?)),
-        (true, has_attempts, true) => Some(Arc::new(Trail::decode(meta, has_attempts)?.decode_answers(meta)?)),
+    let mut trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0, flags & FLAG_ANSWERS != 0) {
+        (true, has_attempts, false) => Some(Trail::decode(meta, has_attempts)?),
+        (true, has_attempts, true) => Some(Trail::decode(meta, has_attempts)?.decode_answers(meta)?),
         (false, false, false) => None,
         (false, ..) => return Err(DecodeError::Malformed),
     };
+    if let Some(trail) = trail.as_mut().filter(|_| format == FORMAT_HOLDS) {
+        trail.replace_holds(Holds::decode(meta)?);
+    }
     let value = match flags & !(FLAG_TRAIL | FLAG_ATTEMPTS | FLAG_ANSWERS) {
         0 if size <= values.remaining() => Some(values.split_to(size)),
         FLAG_TOMBSTONE if size == 0 => None,
         _ => return Err(DecodeError::Malformed),
     };
-    let version = Version { dot, written, epoch, expires_ms, digest, value, lineage, trail };
+    let version = Version { dot, written, epoch, expires_ms, digest, value, lineage, trail: trail.map(Arc::new) };
     if version.is_intact() { Ok(version) } else { Err(DecodeError::Damaged) }
 }
 

@@ -19,7 +19,9 @@ mod forgotten;
 pub use forgotten::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS, Forgotten};
 
 use crate::model::context::{MalformedContext, get_varint, put_varint};
+use crate::model::holds::Holds;
 use crate::model::time::Hlc;
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
@@ -49,6 +51,8 @@ pub struct Trail {
     entries: VecDeque<TrailEntry>,
     /// The answers of the listed writes that had a question, by the id of the write.
     answers: BTreeMap<u64, Bytes>,
+    /// `None` if they are empty.
+    holds: Option<Box<Holds>>,
 }
 
 /// The outcome of one write, kept so that a retry of the write gets the same outcome.
@@ -98,6 +102,18 @@ impl Trail {
     #[must_use]
     pub fn of_revision(revision: Hlc) -> Self {
         Self { revision, ..Self::default() }
+    }
+
+    /// What transactions keep on the key.
+    #[must_use]
+    pub fn holds(&self) -> &Holds {
+        self.holds.as_deref().unwrap_or(Holds::NONE)
+    }
+
+    /// Replaces the holds, and returns the earlier ones.
+    pub fn replace_holds(&mut self, holds: Holds) -> Holds {
+        let holds = (!holds.is_empty()).then(|| Box::new(holds));
+        core::mem::replace(&mut self.holds, holds).map(|holds| *holds).unwrap_or_default()
     }
 
     /// The memory that the listed writes take.

@@ -1,5 +1,6 @@
 //! Versions of a key, and the total order of timestamps that last-write-wins uses.
 
+use crate::model::holds::Holds;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::trail::Trail;
@@ -149,6 +150,18 @@ impl Version {
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         self.value.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// What transactions keep on the key.
+    #[must_use]
+    pub fn holds(&self) -> &Holds {
+        self.trail.as_deref().map_or(Holds::NONE, Trail::holds)
+    }
+
+    /// The size of the value, and of those that transactions keep beside it.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.value_bytes() + self.holds().bytes()
     }
 
     /// Builds the version that replaces the siblings `all` with the merged `value`. The new version takes the latest

@@ -49,9 +49,10 @@ use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
 use crate::coordinator::retry::{Attempts, RequestId};
-use crate::model::id::{Dot, Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clock, Hlc, MonoUs, Now};
+use crate::model::version::Version;
 use crate::port::Resolve;
 use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::message::Tag;
@@ -68,6 +69,7 @@ use requests::linger::read_repair::Repairs;
 use requests::pack::{PackOp, Packs};
 use requests::plain::{ClaimedIds, HeldWrite};
 use requests::plugin::PluginOp;
+use requests::transaction::Transactions;
 use requests::watch::Watches;
 use shared::clocks::ClockReading;
 use shared::delays::OwnSpeed;
@@ -76,7 +78,7 @@ use shared::jobs::Jobs;
 use shared::pace::Pace;
 use shared::ring_digests::RingDigests;
 use shared::serial::Serial;
-pub use shared::stats::{Cause, HintDropped, Load, PaxosStats, Stats};
+pub use shared::stats::{Cause, HintDropped, Load, PaxosStats, Stats, TransactionStats};
 use shared::view::NodeView;
 use subsystems::acceptor::Acceptor;
 use subsystems::anti_entropy::AntiEntropy;
@@ -104,6 +106,8 @@ pub struct NodeOptions {
     pub seed: u64,
     /// Loaded by [`crate::replica::scrub::load`].
     pub scrub: StoredScrub,
+    /// Loaded by [`crate::replica::load_unsettled`].
+    pub unsettled: Vec<(Key, Version)>,
     /// From [`crate::port::StoreStats::may_lack_unsynced`].
     pub may_lack_unsynced: bool,
 }
@@ -126,6 +130,8 @@ pub(crate) enum Waiter {
     Pack { page: Tag, record: usize },
     /// The linearizable read with this index decides a key on which the owners differ in a range or a scan.
     List { page: Tag, read: usize },
+    /// The operation is the step of a transaction for its item at this position.
+    Step { transaction: Tag, position: usize },
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
 }
@@ -230,6 +236,7 @@ pub struct Node {
     /// The log of recently changed keys, and the watch requests that wait for a change.
     watches: Watches,
     packs: Packs,
+    transactions: Transactions,
 
     // The node as an owner.
     early: EarlyRequests,
@@ -298,12 +305,13 @@ impl Node {
             repairs: Repairs::default(),
             watches: Watches::default(),
             packs: Packs::default(),
+            transactions: Transactions::default(),
             early: EarlyRequests::default(),
             forked: BTreeSet::new(),
             scrub: Scrubber::new(options.scrub),
             moves: Moves::default(),
             gc: TombstoneGc::default(),
-            acceptor: Acceptor::default(),
+            acceptor: Acceptor::new(&options.unsettled),
             hints: Hints::default(),
             anti_entropy: AntiEntropy::default(),
             proposer: Proposer::default(),
@@ -369,7 +377,7 @@ impl Node {
         let gossip = self.view.membership.as_ref().and_then(Membership::next_wake);
         let hedge = self.ops.hedges.first().map(|(at, _)| *at);
         let others = [self.admission.next_wake(), self.repairs.next_wake(), self.subsystems_wake()];
-        [deadline, gossip, hedge].into_iter().chain(others).flatten().min()
+        [deadline, gossip, hedge, self.acceptor.unsettled.next_wake()].into_iter().chain(others).flatten().min()
     }
 
     /// This node's hybrid logical clock. It is sent along with all messages to peers.
@@ -414,6 +422,7 @@ impl Node {
             awaiting_epoch: self.ops.awaiting_epoch.len(),
             hedges: self.ops.hedges.len(),
             rounds: self.proposer.len(),
+            transactions: self.transactions.len(),
             repairs: self.repairs.len(),
             hint_jobs: self.hints.jobs(),
         }
@@ -502,6 +511,7 @@ impl Node {
         self.dedup_tick(step);
         self.hedge(step);
         self.notify(step, Signal::Tick, SubsystemId::FOREGROUND);
+        self.settle_overdue(step);
         self.repairs.expire(step.now.mono_us);
         self.watch_tick(step);
         self.end_stalled_watches(step);

@@ -114,6 +114,13 @@ impl OpTable {
         self.hedges.extend(timers);
     }
 
+    /// Lets the hedge timer of an operation run at `at` instead.
+    pub(crate) fn postpone_hedge(&mut self, tag: Tag, at: MonoUs) {
+        if self.hedges.extract_if(.., |(_, own)| *own == tag).next().is_some() {
+            self.hedges.insert((at, tag));
+        }
+    }
+
     /// Drops the earliest hedge timers as far as their operations have ended, so that they don't wake the node.
     pub(crate) fn drop_ended_hedges(&mut self) {
         while self.hedges.first().is_some_and(|(_, tag)| !self.contains(tag)) {

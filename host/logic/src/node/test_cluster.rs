@@ -14,8 +14,7 @@ use crate::protocol::exchange::Work;
 use crate::protocol::job::{Done, Job, MoveJob, MoveWork};
 use crate::protocol::message::{Message, WriteOutcome};
 use crate::protocol::request::Request;
-use crate::replica::merge_writes;
-use crate::replica::scrub::StoredScrub;
+use crate::replica::{load_unsettled, merge_writes, scrub};
 use crate::testing::{Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -42,9 +41,20 @@ pub(super) struct TestCluster {
 
 const START_MS: u64 = 1_800_000_000_000;
 
-fn new_node(id: u64, limits: &Limits, scrub: StoredScrub) -> Node {
+fn new_node(id: u64, limits: &Limits, disk: &Disk) -> Node {
+    let scrub = scrub::load(disk).expect("the disk reads");
+    let unsettled = load_unsettled(disk, PARTITION_BITS).expect("the disk reads");
     let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-    Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, scrub, may_lack_unsynced: false })
+    Node::new(NodeOptions {
+        me: NodeId(id),
+        boot_id,
+        limits,
+        gossip,
+        seed: id,
+        scrub,
+        unsettled,
+        may_lack_unsynced: false,
+    })
 }
 
 impl TestCluster {
@@ -65,7 +75,7 @@ impl TestCluster {
             state,
         };
         for id in 1..=3 {
-            let node = new_node(id, limits, StoredScrub::default());
+            let node = new_node(id, limits, &Disk::default());
             cluster.nodes.insert(NodeId(id), (node, Disk::default()));
         }
         for id in [1, 2, 3].map(NodeId) {
@@ -82,7 +92,7 @@ impl TestCluster {
         let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the new member");
         self.state.members.insert(NodeId(id), member);
         self.state.requested_changes += 1;
-        let node = new_node(id, limits, StoredScrub::default());
+        let node = new_node(id, limits, &Disk::default());
         self.nodes.insert(NodeId(id), (node, Disk::default()));
         self.publish_state();
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
@@ -93,8 +103,7 @@ impl TestCluster {
 
     /// Restarts a node with the same disk.
     pub(super) fn restart(&mut self, id: u64, limits: &Limits) {
-        let scrub = crate::replica::scrub::load(self.disk(id)).expect("the disk reads");
-        let node = new_node(id, limits, scrub);
+        let node = new_node(id, limits, self.disk(id));
         self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {

@@ -2,6 +2,7 @@
 //!
 //! Each `with_` method calls one subsystem, and shows all else that this subsystem can read or change.
 
+use super::requests::transaction::Settler;
 use super::shared::context::{NodeContext, context};
 use super::shared::jobs::JobFor;
 use super::shared::view::NodeView;
@@ -220,6 +221,11 @@ impl Node {
             RoundAction::RetryIfIdle(tag) => {
                 self.with_proposer(step, |proposer, cx, neighbors| proposer.retry_if_idle(cx, neighbors, tag))
             }
+            RoundAction::Wake(key) => {
+                self.with_proposer(step, |proposer, cx, neighbors| proposer.wake(cx, neighbors, key))
+            }
+            RoundAction::KeepWaiting(tag) => self.keep_waiting(step, tag),
+            RoundAction::Settle { key, attempt } => self.settle(step, key, attempt, Settler::Proposer),
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::model::version::Version;
 use crate::protocol::error::OpError;
 use crate::protocol::pack::Packed;
 use crate::protocol::page::Listed;
+use crate::protocol::transaction::{ItemResult, StepOutcome, Stepped, Transacted};
 use crate::protocol::watch::Polled;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -90,11 +91,14 @@ pub enum Answer {
         /// One reply for each item, in order.
         replies: Vec<Reply>,
     },
+    Transacted(Box<Transacted>),
+    Stepped(Box<Stepped>),
+    /// Only between nodes: the forwarded request waits for a transaction, and its reply follows.
+    Waiting,
 }
 
 impl Answer {
-    /// The size of the stored data that this answer returns to the client. Zero except for gets, CRDT queries, listings
-    /// and the reads of backups.
+    /// The size of the stored data that this answer returns to the client. Zero for a plain write.
     #[must_use]
     pub fn read_bytes(&self) -> usize {
         match self {
@@ -102,6 +106,11 @@ impl Answer {
             Self::Viewed { answer: Some(answer), .. } | Self::Applied { answer: Some(answer), .. } => answer.len(),
             Self::Listed { found, .. } => found.iter().map(Listed::bytes).sum(),
             Self::Packed(packed) => packed.bytes(),
+            Self::Transacted(transacted) => transacted.results.iter().map(ItemResult::bytes).sum(),
+            Self::Stepped(stepped) => match &stepped.outcome {
+                StepOutcome::Read { result, .. } | StepOutcome::Staged { result, .. } => result.bytes(),
+                _ => 0,
+            },
             _ => 0,
         }
     }

@@ -5,6 +5,7 @@ use crate::model::id::{KeyspaceId, NodeId};
 use crate::model::trail::TRAIL_MAX;
 use crate::model::version::Version;
 use crate::port::{InspectError, TypeError};
+use crate::protocol::transaction::RefusedItem;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -215,6 +216,18 @@ pub enum OpError {
         else { "try again, and see `mks plugin logs NAME` if the error persists" }
     )]
     NoVerdict { key: String, is_quarantined: bool },
+    /// The request has waited for a transaction until its deadline.
+    #[error(
+        "a transaction has held the key for as long as the request could wait; this attempt changed nothing. Try again. \
+         If the key stays locked, `mks doctor` says why"
+    )]
+    Locked,
+    /// The retry of a transaction has learned that a condition has failed for an earlier attempt.
+    #[error("the condition did not hold for an earlier attempt of this request; nothing was written")]
+    ConditionFailedBefore,
+    /// A transaction has failed because of its item at this position.
+    #[error("item {position} of the transaction: {error}")]
+    Item { position: u8, error: Box<Self> },
 }
 
 /// What the attempt that has ended with an error may have written.
@@ -245,6 +258,7 @@ impl OpError {
     #[must_use]
     pub const fn effect(&self) -> WriteEffect {
         match self {
+            Self::Item { error, .. } => error.effect(),
             Self::NotAdmitted | Self::ClockOff { .. } | Self::NoDot { .. } | Self::NoOwner | Self::NotPacked(_) => {
                 WriteEffect::NothingHere
             }
@@ -255,6 +269,7 @@ impl OpError {
             | Self::Invalid(_)
             | Self::TooLarge { .. }
             | Self::ContextNeeded
+            | Self::ConditionFailedBefore
             | Self::ConditionFailed { .. } => WriteEffect::Rejected,
             Self::Timeout { write: false, .. }
             | Self::QuorumLost { write: false, .. }
@@ -262,6 +277,7 @@ impl OpError {
             | Self::NoVerdict { .. }
             | Self::Forming { .. }
             | Self::Busy { .. }
+            | Self::Locked
             | Self::NoAdmittedOwner
             | Self::NotUpgraded { .. }
             | Self::Restoring { .. }
@@ -279,6 +295,41 @@ impl OpError {
             | Self::Overtaken
             | Self::Forgotten => WriteEffect::Unknown,
         }
+    }
+
+    /// Whether a condition, a data type or a validator has refused the request.
+    #[must_use]
+    pub const fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::ConditionFailed { .. }
+                | Self::ConditionFailedBefore
+                | Self::ValueRefused { .. }
+                | Self::Type { error: TypeError::Refused(_) }
+        )
+    }
+
+    /// The error of a transaction whose item at `position` has got this one. It names the item if that is the cause.
+    #[must_use]
+    pub fn of_item(self, position: usize) -> Self {
+        let is_cause = self.is_refusal() || matches!(self, Self::Type { .. } | Self::Inspector { .. });
+        if is_cause { Self::Item { position: position as u8, error: Box::new(self) } } else { self }
+    }
+
+    /// The error for the retry of a transaction that was refused before.
+    #[must_use]
+    pub fn refused_before(refused: RefusedItem) -> Self {
+        let by_plugin = || TypeError::Refused("an earlier attempt of this request was refused".into()).into();
+        if refused.by_condition { Self::ConditionFailedBefore } else { by_plugin() }
+    }
+
+    /// This error for a request that changes nothing, although its steps have written.
+    #[must_use]
+    pub const fn of_read(mut self) -> Self {
+        if let Self::Timeout { write, .. } | Self::QuorumLost { write, .. } = &mut self {
+            *write = false;
+        }
+        self
     }
 
     /// The error for the client, if an earlier attempt has ended with `unknown`. It must not hear that nothing was

@@ -207,6 +207,9 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
+    /// Like `Stored`, but readers find what they found before: only the holds of transactions have changed. The disk
+    /// job reports this as `Stored`, and wakes no watcher.
+    StoredUnseen,
     /// Like `Stored`, for a put where deletes erase: the owner has judged it after this delete.
     StoredAfter(KnownDelete),
     /// Like `Stored`, for a delete: the resolver has let an earlier value win over it.
@@ -265,7 +268,7 @@ impl WriteOutcome {
     /// Whether the owner has stored the write.
     #[must_use]
     pub const fn is_stored(&self) -> bool {
-        matches!(self, Self::Stored | Self::StoredAfter(_) | Self::Overruled)
+        matches!(self, Self::Stored | Self::StoredUnseen | Self::StoredAfter(_) | Self::Overruled)
             || matches!(self, Self::DotAllocated { .. } | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }

@@ -10,6 +10,7 @@ use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::protocol::pack::Pack;
 use crate::protocol::page::{Listing, Span};
+use crate::protocol::transaction::{KeyStep, TransactionItem, TransactionStep};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -40,6 +41,10 @@ pub enum Operation {
     PutState { key: Key, state: Bytes },
     /// Reads digests or stored records for a backup.
     Pack(Box<Pack>),
+    /// Checks, reads and writes several keys of linearizable keyspaces at one instant.
+    Transaction { items: Vec<TransactionItem> },
+    /// One step of a transaction. Only nodes send it.
+    Step(Box<KeyStep>),
 }
 
 /// What must be true of a key for a write to be applied. Only linearizable keyspaces accept conditions.
@@ -118,6 +123,8 @@ kinds! {
     PutState: "put_state", Write;
     Pack: "pack", Read;
     Touch: "touch", Write;
+    Transaction: "transaction", Write;
+    ConsistentRead: "consistent_read", Read;
 }
 
 /// The keys that an operation reads or writes.
@@ -130,12 +137,14 @@ pub enum Target<'a> {
     Span(&'a Span),
     /// The items of a batch, which may be in any keyspaces and partitions.
     Items(&'a [Item]),
+    /// The items of a transaction.
+    Transaction(&'a [TransactionItem]),
 }
 
 /// One key or key range that an operation accesses. Rate limits and the audit log count these accesses.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
-    /// The kind of the operation. An item of a batch counts as a put or a delete.
+    /// The kind of the operation. An item of a batch or a transaction counts as its single request.
     pub kind: OperationKind,
     pub keyspace: KeyspaceId,
     /// The key that the operation accesses. `None` if the operation reads a key range.
@@ -153,7 +162,7 @@ impl<'a> Access<'a> {
 
 impl Operation {
     #[must_use]
-    pub const fn kind(&self) -> OperationKind {
+    pub fn kind(&self) -> OperationKind {
         match self {
             Self::Put { .. } => OperationKind::Put,
             Self::Get { .. } => OperationKind::Get,
@@ -167,6 +176,9 @@ impl Operation {
             Self::Watch(_) => OperationKind::Watch,
             Self::PutState { .. } => OperationKind::PutState,
             Self::Pack(_) => OperationKind::Pack,
+            Self::Transaction { items } if !items.iter().any(TransactionItem::writes) => OperationKind::ConsistentRead,
+            Self::Step(step) if step.step == TransactionStep::Read => OperationKind::ConsistentRead,
+            Self::Transaction { .. } | Self::Step(_) => OperationKind::Transaction,
         }
     }
 
@@ -182,6 +194,8 @@ impl Operation {
             Self::List(listing) => Target::Span(&listing.span),
             Self::Watch(poll) => Target::Span(&poll.span),
             Self::Pack(pack) => Target::Span(&pack.span),
+            Self::Transaction { items } => Target::Transaction(items),
+            Self::Step(step) => Target::Key(&step.item.key, step.item.payload()),
         }
     }
 
@@ -190,17 +204,17 @@ impl Operation {
     pub fn key(&self) -> Option<&Key> {
         match self.target() {
             Target::Key(key, _) => Some(key),
-            Target::Span(_) | Target::Items(_) => None,
+            Target::Span(_) | Target::Items(_) | Target::Transaction(_) => None,
         }
     }
 
-    /// The keyspace and the partition that the operation accesses. `None` for a batch, which may span several.
+    /// The keyspace and the partition that the operation accesses. `None` if it may span several.
     #[must_use]
     pub fn place(&self, partition_bits: u8) -> Option<(KeyspaceId, PartitionId)> {
         match self.target() {
             Target::Key(key, _) => Some((key.keyspace, key.place(partition_bits).partition)),
             Target::Span(span) => Some(span.place()),
-            Target::Items(_) => None,
+            Target::Items(_) | Target::Transaction(_) => None,
         }
     }
 
@@ -212,6 +226,9 @@ impl Operation {
             Target::Items(items) => {
                 items.iter().for_each(|item| visit(Access::of_key(item.kind(), &item.key, item.value.as_ref())));
             }
+            Target::Transaction(items) => {
+                items.iter().for_each(|item| visit(Access::of_key(item.kind(), &item.key, item.payload())));
+            }
         }
     }
 
@@ -222,6 +239,7 @@ impl Operation {
             Target::Key(..) => 0,
             Target::Span(span) => span.start.len() + span.end.len(),
             Target::Items(items) => items.iter().filter_map(|item| item.context.as_ref()).map(Context::bytes).sum(),
+            Target::Transaction(items) => items.iter().filter_map(|item| item.question.as_ref()).map(Bytes::len).sum(),
         };
         self.for_each_access(|access| bytes += access.bytes);
         bytes
@@ -234,6 +252,7 @@ impl Operation {
         match self.target() {
             Target::Key(..) | Target::Span(_) => 1,
             Target::Items(items) => items.len(),
+            Target::Transaction(items) => items.len(),
         }
     }
 
@@ -244,6 +263,7 @@ impl Operation {
             Target::Key(key, _) => key.keyspace,
             Target::Span(span) => span.keyspace,
             Target::Items(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
+            Target::Transaction(items) => items.first().map_or(KeyspaceId(0), |item| item.key.keyspace),
         }
     }
 
@@ -255,8 +275,20 @@ impl Operation {
 
     /// Whether the operation changes nothing, so that a node may safely run it twice.
     #[must_use]
-    pub const fn reads(&self) -> bool {
+    pub fn reads(&self) -> bool {
         matches!(self.kind().right(), Right::Read)
+    }
+
+    /// Whether the operation ends an intent or a note of a transaction.
+    #[must_use]
+    pub fn settles(&self) -> bool {
+        matches!(self, Self::Step(step) if step.step.settles())
+    }
+
+    /// Whether a second copy of the operation could write again, unless its key recognizes that.
+    #[must_use]
+    pub fn needs_trail(&self) -> bool {
+        if let Self::Step(step) = self { matches!(step.step, TransactionStep::Commit(_)) } else { !self.reads() }
     }
 
     /// Whether metrics count the operation. The wait of a long poll is no latency. And if one owner does not show what

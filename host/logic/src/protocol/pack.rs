@@ -3,7 +3,7 @@
 //! An owner answers only after it has compared the partition with enough other owners to overlap every write quorum.
 //! So each answer has all writes that were acknowledged before the backup began, whichever owner gives it.
 
-use crate::model::id::{KeyspaceId, PartitionId};
+use crate::model::id::{Epoch, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::protocol::page::Span;
 use alloc::string::String;
@@ -20,6 +20,8 @@ pub struct Pack {
     pub want: PackWant,
     /// The names of the regions whose owners are not asked. The answer may lack their latest writes.
     pub without_regions: Vec<String>,
+    /// The records must leave out the transactions that come after this snapshot.
+    pub snapshot: Option<Epoch>,
 }
 
 /// What a backup asks an owner for.
@@ -49,7 +51,7 @@ impl Pack {
     #[must_use]
     pub fn digests(attempt: u64, keyspace: KeyspaceId, partition: PartitionId) -> Self {
         let span = Span::of_partition(keyspace, partition);
-        Self { attempt, span, want: PackWant::Digests, without_regions: Vec::new() }
+        Self { attempt, span, want: PackWant::Digests, without_regions: Vec::new(), snapshot: None }
     }
 
     /// Asks for the first page of the records in `buckets`.
@@ -57,7 +59,7 @@ impl Pack {
     pub fn records(attempt: u64, keyspace: KeyspaceId, partition: PartitionId, buckets: Range<u16>) -> Self {
         let [start, end] = [buckets.start, buckets.end].map(|bucket| partition.bucket_start(bucket));
         let span = Span { keyspace, partition, start, end, reverse: false };
-        Self { attempt, span, want: PackWant::Records, without_regions: Vec::new() }
+        Self { attempt, span, want: PackWant::Records, without_regions: Vec::new(), snapshot: None }
     }
 
     /// Asks for the page that begins at [`Packed::rest`].

@@ -4,7 +4,9 @@
 //! its validator. It touches no store: the result takes effect only when a majority of the owners accept it.
 
 mod kept_answer;
+mod transaction;
 
+use crate::model::holds::Holds;
 use crate::model::id::{Dot, Incarnation, Key};
 use crate::model::time::Hlc;
 use crate::model::trail::{Arrival, Attempt, Trail, TrailEntry};
@@ -43,7 +45,9 @@ struct Register<'a> {
     value: Option<Bytes>,
     digest: u64,
     expires_ms: u64,
+    /// Without its holds.
     trail: Trail,
+    holds: Holds,
     is_change: bool,
 }
 
@@ -60,7 +64,8 @@ pub fn decide(draft: &Draft, plugins: Option<TypePlugins<'_>>) -> Decision {
     let mut register = Register::of(draft, plugins);
     let revisions = (draft.ballot.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64)..=draft.ballot.0;
     let results = draft.commands.iter().zip(revisions).map(|(command, at)| register.run(command, Hlc(at))).collect();
-    let trail = core::mem::take(&mut register.trail);
+    let mut trail = core::mem::take(&mut register.trail);
+    trail.replace_holds(core::mem::take(&mut register.holds));
     Decision { version: register.version(trail), is_change: register.is_change, results }
 }
 
@@ -70,18 +75,21 @@ impl<'a> Register<'a> {
         let trail = base.and_then(|base| base.trail.as_deref().cloned());
         // Only whole rounds are purged. The watermark may lie among the revisions of a later round.
         let purged_ballot = Hlc(draft.purged.written.0 - draft.purged.written.0 % Draft::COMMANDS_MAX as u64);
-        let trail = trail.unwrap_or_else(|| Trail::forgetting(purged_ballot));
+        let mut trail = trail.unwrap_or_else(|| Trail::forgetting(purged_ballot));
+        let mut holds = trail.replace_holds(Holds::default());
+        holds.forget_saved(&draft.snapshots);
         let (value, digest, expires_ms) =
             base.map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
-        let mut register = Self { draft, plugins, value, digest, expires_ms, trail, is_change: false };
+        let mut register = Self { draft, plugins, value, digest, expires_ms, trail, holds, is_change: false };
         register.expire();
         register
     }
 
     /// Replaces an expired value by a tombstone. Otherwise a node with a slower clock could still read the value after
-    /// this round has reported it as absent.
+    /// this round has reported it as absent. Under an intent, the value stays as the transaction has found it.
     fn expire(&mut self) {
-        if (1..=self.draft.wall_ms.max(self.draft.purged.expired_ms)).contains(&self.expires_ms) {
+        let has_expired = (1..=self.draft.wall_ms.max(self.draft.purged.expired_ms)).contains(&self.expires_ms);
+        if has_expired && self.holds.intent.is_none() {
             self.value = None;
             self.digest = 0;
             self.expires_ms = 0;
@@ -125,8 +133,14 @@ impl<'a> Register<'a> {
 
     /// Runs one request. If it writes, its revision is `revision`.
     fn run(&mut self, command: &Command, revision: Hlc) -> Decided {
+        if let Some(step) = &command.step {
+            return self.run_step(command, step, revision);
+        }
         if command.action == Action::Read {
-            return Decided::Read(self.current());
+            return self.read(command.sight);
+        }
+        if let Err(blocked) = self.check_free() {
+            return blocked;
         }
         if let Some(earlier) = self.trail.find(command.id) {
             return self.repeat_outcome(command, earlier);
@@ -138,10 +152,8 @@ impl<'a> Register<'a> {
         let is_applied = matches!(result, Decided::Applied { .. });
         // Record the rejection of a retry too. Another attempt may still be on its way, and must not succeed after the
         // client was told that the write failed.
-        let is_rejected = matches!(result, Decided::ConditionFailed(_) | Decided::DocumentDiffers(_))
-            || matches!(&result, Decided::NotApplied(error) if error.is_refusal());
         let may_have_copy = command.arrival.attempt != Attempt::First || command.proposed.is_some();
-        if is_applied || is_rejected && may_have_copy {
+        if is_applied || result.is_rejection() && may_have_copy {
             let entry = TrailEntry { id: command.id, revision, is_applied, ..Self::times_of(command.arrival) };
             self.trail.push(entry, self.draft.trail_writes_max);
             if let Decided::Applied { answer: Some(answer), expires_ms, .. } = &result {
@@ -207,20 +219,28 @@ impl<'a> Register<'a> {
         }
         match self.evaluate(command, revision) {
             Ok(Evaluated { value, reply, answer }) => {
-                self.expires_ms = match (&self.value, &value) {
-                    (_, None) => 0,
-                    (Some(_), _) if command.keeps_expiry => self.expires_ms,
-                    _ => command.expires_ms,
-                };
-                self.digest = value_digest(value.as_deref());
-                self.value = value;
-                let expires_ms = self.expires_ms;
-                // A write that has waited for long may bring a value that has already expired.
-                self.expire();
+                let expires_ms = self.next_expiry(command, value.is_some());
+                self.store(value, expires_ms);
                 Decided::Applied { revision, reply, answer, expires_ms }
             }
             Err(error) => Decided::NotApplied(error),
         }
+    }
+
+    /// When the value expires that `command` writes, if it `leaves_value`.
+    const fn next_expiry(&self, command: &Command, leaves_value: bool) -> u64 {
+        match self.value {
+            _ if !leaves_value => 0,
+            Some(_) if command.keeps_expiry => self.expires_ms,
+            _ => command.expires_ms,
+        }
+    }
+
+    fn store(&mut self, value: Option<Bytes>, expires_ms: u64) {
+        self.digest = value_digest(value.as_deref());
+        (self.value, self.expires_ms) = (value, expires_ms);
+        // A write that has waited for long may bring a value that has already expired.
+        self.expire();
     }
 
     /// Computes a write, and answers its question.
@@ -233,7 +253,8 @@ impl<'a> Register<'a> {
         let answer = asked.map(|(plugins, question)| plugins.view(value.as_ref(), question)).transpose()?;
         let bytes = answer.as_ref().map_or(0, Bytes::len);
         let bytes_max = kept_answer::bytes_max(command);
-        if bytes > bytes_max {
+        // The retry of a transaction gets no answers.
+        if bytes > bytes_max && command.step.is_none() {
             return Err(TypeError::Refused(format!(
                 "the answer has {bytes} bytes, but a linearizable key keeps at most {bytes_max} for a retry. \
                  Ask for less, or apply the operation and view the value in two requests"
@@ -268,7 +289,7 @@ impl<'a> Register<'a> {
             Ok((Some(state), reply))
         };
         match &command.action {
-            Action::Read | Action::Touch => Ok((self.value.clone(), None)),
+            Action::Read | Action::Check | Action::Touch => Ok((self.value.clone(), None)),
             Action::Put(value) => Ok((Some(value.clone()), None)),
             Action::Delete => Ok((None, None)),
             Action::Apply(operation) => apply(operation),

@@ -189,6 +189,9 @@ fn merge_group(
         match record {
             Ok(None) => {}
             Ok(Some(record)) => {
+                if copy.changes_only_holds(ports, &key, &record) {
+                    copy.jobs.iter().for_each(|&i| outcomes[i] = WriteOutcome::StoredUnseen);
+                }
                 let value = record.encode();
                 // The proposer of a linearizable key reads the record for its next write.
                 let to_cache = jobs[copy.first].write.version.trail.is_some().then(|| value.clone());

@@ -17,6 +17,7 @@ pub mod moves;
 pub mod purge;
 pub mod bound;
 mod decide;
+mod unsettled;
 mod run;
 
 pub use decide::{TypePlugins, decide};
@@ -27,3 +28,4 @@ pub use merge::{
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};
 pub use read::{find, find_cached, refusal};
+pub use unsettled::load_unsettled;

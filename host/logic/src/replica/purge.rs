@@ -19,6 +19,7 @@ use crate::index::{expiry, receipt, tombstones};
 use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::{Batch, Change, Durability, StoreError, Table};
 use crate::protocol::job::{GcOutcome, GcWork, Purge};
 use crate::replica::moves::PART_BYTES_MAX;
@@ -107,6 +108,8 @@ struct PurgeBatch<'a> {
     gone: BTreeSet<Bytes>,
     /// The total size of the purged records.
     gone_bytes: u64,
+    /// The keys of the records that have lost saved values.
+    rewritten: BTreeSet<Bytes>,
 }
 
 fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
@@ -114,9 +117,9 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
     let batch = Vec::new();
     let deltas = Vec::new();
     let gone = BTreeSet::new();
-    let mut part = PurgeBatch { ports, purge, rules, batch, deltas, gone, gone_bytes: 0 };
+    let mut part = PurgeBatch { ports, purge, rules, batch, deltas, gone, gone_bytes: 0, rewritten: BTreeSet::new() };
     let next = if purge.scans_all { part.purge_by_scan()? } else { part.purge_by_index()? };
-    let PurgeBatch { mut batch, deltas, gone, gone_bytes, .. } = part;
+    let PurgeBatch { mut batch, deltas, gone, gone_bytes, rewritten, .. } = part;
     if next.is_none() {
         batch.push(tombstones::mark(purge.partition, purge.watermark));
     }
@@ -125,7 +128,7 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
         batch.extend(ports.digests.stage(deltas));
         let done = ports.store.apply(batch, Durability::Os);
         ports.digests.finish(done.is_ok());
-        gone.iter().for_each(|key| ports.meta_cache.forget(key));
+        gone.iter().chain(&rewritten).for_each(|key| ports.meta_cache.forget(key));
         done?;
         ports.store.note_garbage(garbage);
     }
@@ -209,6 +212,25 @@ impl PurgeBatch<'_> {
         Ok(if more { rows.pop().map(|(key, _)| key) } else { None })
     }
 
+    /// Rewrites a record without the saved values whose snapshots have closed. Owners may do that at different times,
+    /// because their digests ignore such values.
+    fn drop_saved_values(&mut self, engine_key: &Bytes, stored: Record) -> Record {
+        let Some(version) = stored.last_write().filter(|version| !version.holds().saved.is_empty()) else {
+            return stored;
+        };
+        let (mut trail, mut holds) = (version.trail.as_deref().cloned().unwrap_or_default(), version.holds().clone());
+        holds.forget_saved(&self.purge.snapshots);
+        if trail.replace_holds(holds).saved.len() == trail.holds().saved.len() {
+            return stored;
+        }
+        let record = Record::of(Version { trail: Some(trail.into()), ..version.clone() });
+        if self.rewritten.insert(engine_key.clone()) {
+            self.batch.push(Change::Put { table: Table::Records, key: engine_key.clone(), value: record.encode() });
+            self.batch.extend(PurgeEntries::of(&record).puts(engine_key));
+        }
+        record
+    }
+
     /// Adds the record's deletion to the batch if it may be purged now. If it can only be purged later, returns the
     /// index entries that will find it then.
     ///
@@ -220,7 +242,8 @@ impl PurgeBatch<'_> {
         };
         // Skip the record if its keyspace has no anti-entropy digests yet, because a purge must update those digests.
         self.ports.digests.copies(keyspace)?;
-        let record = Record::decode(value).ok()?;
+        let stored = Record::decode(value).ok()?;
+        let record = self.drop_saved_values(engine_key, stored);
         let entries = PurgeEntries::of(&record);
         Some(match self.rules.verdict(rule, &record) {
             Verdict::Keep => PurgeEntries::default(),

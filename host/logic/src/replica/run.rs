@@ -38,7 +38,7 @@ impl Job {
             Self::Gc(job) => Outcome::Gc(purge::work(ports, &job.work)),
             Self::Bound(job) => Outcome::Bound(bound::raise(ports.store, job.raise_to).ok()),
             Self::Decide(job) => {
-                let (Ports { types, inspectors, .. }, key) = (ports, &job.key);
+                let (Ports { types, inspectors, .. }, key) = (ports, &job.draft.key);
                 let plugins =
                     TypePlugins { types, inspectors, key, data_type: job.plugin, has_documents: job.has_documents };
                 Outcome::Decided(Box::new(replica::decide(&job.draft, Some(plugins))))

@@ -1,17 +1,18 @@
 //! Reads the cluster for a backup, whether a command or this node's schedule writes the repository.
 
 use bytes::Bytes;
-use mks_backup::{BackupSource, Catalog, SourceError};
+use mks_backup::{BackupSource, Catalog, SnapshotCall, SourceError};
 use mks_format::fault::{Fault, Reason, Retry};
-use mks_logic::cluster::Region;
 use mks_logic::cluster::access::{Access, AccessHistory};
-use mks_logic::model::id::KeyspaceId;
+use mks_logic::cluster::{BackupChange, Entry, Region};
+use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::pack::{Pack, Packed};
 use mks_logic::protocol::request::Request;
+use mks_os::clock::wall_ms;
 use mks_runtime::service::handle::Handle;
 use mks_runtime::service::status::{cut_regions, diagnose, has_copies_in};
 use std::sync::Arc;
@@ -47,6 +48,17 @@ pub(crate) fn decode_users(users: &[u8]) -> Result<(Access, AccessHistory), Faul
         |_| Fault::invalid("the list of users in this backup is damaged, so no user was added. Use another backup");
     let (access, rest) = postcard::take_from_bytes(users).map_err(damaged)?;
     Ok((access, if rest.is_empty() { AccessHistory::default() } else { postcard::from_bytes(rest).map_err(damaged)? }))
+}
+
+/// Opens, renews or closes the snapshot of a backup. Returns its epoch, or zero if it is closed.
+pub(crate) async fn snapshot(handle: &Handle, backup: u128, call: SnapshotCall) -> Result<Epoch, Fault> {
+    let change = match call {
+        SnapshotCall::Close => BackupChange::CloseSnapshot { backup },
+        _ => BackupChange::OpenSnapshot { backup, anew: call == SnapshotCall::Begin, at_ms: wall_ms() },
+    };
+    handle.state.load().check_backup_change(&change)?;
+    handle.propose(Entry::Backup { change: change.into() }).await?;
+    Ok(handle.epoch_log.watch().borrow().snapshot_of(backup).unwrap_or_default())
 }
 
 /// Asks an owner for digests or records. While clients wait for this node, a pause follows, which slows the backup.
@@ -106,6 +118,10 @@ pub struct LocalSource(pub Handle);
 impl BackupSource for LocalSource {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         catalog(&self.0, true).await.map_err(source_error)
+    }
+
+    async fn snapshot(&self, backup: u128, call: SnapshotCall) -> Result<Epoch, SourceError> {
+        snapshot(&self.0, backup, call).await.map_err(source_error)
     }
 
     async fn pack(&self, asked: Pack) -> Result<Packed, SourceError> {

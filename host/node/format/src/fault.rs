@@ -39,6 +39,8 @@ pub struct Fault {
     pub cause: ErrorCause,
     /// For a client whose clock is wrong: the node's, in Unix milliseconds. Zero for other errors.
     pub clock_ms: u64,
+    /// The position of the item of a transaction that has caused the error.
+    pub item: Option<u8>,
 }
 
 impl Fault {
@@ -70,12 +72,19 @@ impl Fault {
             value_omitted: false,
             cause: ErrorCause::Other,
             clock_ms: 0,
+            item: None,
         }
     }
 
     #[must_use]
     pub fn with_cause(self, cause: ErrorCause) -> Self {
         Self { cause, ..self }
+    }
+
+    /// The error of a transaction whose item at `position` has this one.
+    #[must_use]
+    pub fn of_item(self, position: u8) -> Self {
+        Self { message: format!("item {position} of the transaction: {}", self.message), item: Some(position), ..self }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {
@@ -122,7 +131,11 @@ impl From<Refusal> for Fault {
 
 impl From<&OpError> for Fault {
     fn from(error: &OpError) -> Self {
+        if let OpError::Item { position, error } = error {
+            return Self::from(&**error).of_item(*position);
+        }
         let mut fault = Self::new(Reason::from(error), error.to_string());
+        fault.value_omitted = *error == OpError::ConditionFailedBefore;
         if let OpError::Timeout { hints, .. } | OpError::QuorumLost { hints, .. } = error {
             fault.hints = *hints;
         }
@@ -167,6 +180,7 @@ impl From<Fault> for ErrorDetail {
             value_omitted: fault.value_omitted,
             cause: fault.cause.into(),
             clock_ms: fault.clock_ms,
+            item: fault.item.map(u32::from),
             ..Self::default()
         }
     }

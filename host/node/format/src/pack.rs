@@ -1,26 +1,43 @@
 //! Converts a backup's requests for digests and records, and their answers, to and from their gRPC messages.
 
-use mks_logic::model::id::{KeyspaceId, PartitionId};
+use mks_logic::model::id::{Epoch, KeyspaceId, PartitionId};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::pack::{Pack, PackWant, Packed};
 use mks_logic::protocol::page::Span;
 use mks_proto::v1::{BucketDigest, PackRequest, PackResponse, StoredRecord};
 
 #[must_use]
-pub fn request_message(Pack { attempt, span, want, without_regions }: Pack) -> PackRequest {
+pub fn request_message(Pack { attempt, span, want, without_regions, snapshot }: Pack) -> PackRequest {
+    let snapshot = snapshot.unwrap_or_default().0;
     let keyspace_id = span.keyspace.0;
     let partition = span.partition.0.into();
     let digests = want == PackWant::Digests;
-    PackRequest { attempt, keyspace_id, partition, digests, start: span.start, end: span.end, without_regions }
+    PackRequest {
+        attempt,
+        keyspace_id,
+        partition,
+        digests,
+        start: span.start,
+        end: span.end,
+        without_regions,
+        snapshot,
+    }
 }
 
 /// Returns `None` if the number of the partition is out of range.
 #[must_use]
 pub fn request(message: PackRequest) -> Option<Pack> {
-    let PackRequest { attempt, keyspace_id, partition, digests, start, end, without_regions } = message;
+    let PackRequest { attempt, keyspace_id, partition, digests, start, end, without_regions, snapshot } = message;
+    let snapshot = (snapshot > 0).then_some(Epoch(snapshot));
     let partition = PartitionId(partition.try_into().ok()?);
     let span = Span { keyspace: KeyspaceId(keyspace_id), partition, start, end, reverse: false };
-    Some(Pack { attempt, span, want: if digests { PackWant::Digests } else { PackWant::Records }, without_regions })
+    Some(Pack {
+        attempt,
+        span,
+        want: if digests { PackWant::Digests } else { PackWant::Records },
+        without_regions,
+        snapshot,
+    })
 }
 
 #[must_use]

@@ -177,7 +177,10 @@ impl TokenSigner {
             Target::Items(items) if items.iter().any(|item| has_token(&item.key)) => {
                 signer(items.iter().map(|item| item.key.clone()).collect(), None)
             }
-            Target::Key(..) | Target::Items(_) => Self::default(),
+            Target::Transaction(items) if request.session.is_some() => {
+                signer(items.iter().map(|item| item.key.clone()).collect(), None)
+            }
+            Target::Key(..) | Target::Items(_) | Target::Transaction(_) => Self::default(),
             Target::Span(span) => {
                 signer(Vec::new(), Some((span.clone(), request.operation.kind() == OperationKind::Scan)))
             }
@@ -193,6 +196,9 @@ impl TokenSigner {
         };
         let replies = if let Ok(Answer::Batch { replies }) = reply { replies } else { std::slice::from_ref(reply) };
         let mut session = Session::clone(session);
+        if let Ok(Answer::Transacted(transacted)) = reply {
+            keys.iter().zip(&transacted.ballots).for_each(|(key, ballot)| session.read(key, *ballot));
+        }
         for (key, reply) in keys.iter().zip(replies) {
             match reply {
                 Ok(Answer::Written { written, .. } | Answer::Applied { written, .. }) => session.wrote(key, *written),

@@ -31,6 +31,10 @@ pub fn current_values(reply: &mut Reply) -> impl Iterator<Item = (usize, &mut Op
     };
     parts.iter_mut().enumerate().filter_map(|(part, reply)| match reply {
         Err(OpError::ConditionFailed { current: Some(current) }) => Some((part, &mut current.value)),
+        Err(OpError::Item { position, error }) => match &mut **error {
+            OpError::ConditionFailed { current: Some(current) } => Some((usize::from(*position), &mut current.value)),
+            _ => None,
+        },
         _ => None,
     })
 }
@@ -40,6 +44,9 @@ pub fn current_bytes(reply: &Reply) -> usize {
     match reply {
         Ok(Answer::Batch { replies }) => replies.iter().map(current_bytes).sum(),
         Err(OpError::ConditionFailed { current: Some(current) }) => current.value_bytes(),
+        Err(OpError::Item { error, .. }) if let OpError::ConditionFailed { current: Some(current) } = &**error => {
+            current.value_bytes()
+        }
         _ => 0,
     }
 }

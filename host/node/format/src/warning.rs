@@ -70,6 +70,7 @@ codes! {
     PluginRounds = "PLUGIN_ROUNDS", Act, Node;
     PluginDrift = "PLUGIN_DRIFT", Act, Node;
     KeyDisputed = "KEY_DISPUTED", Act, Node;
+    TransactionStuck = "TRANSACTION_STUCK", Act, Node;
     DiskCorrupt = "DISK_CORRUPT", Critical, Node;
     DataLost = "DATA_LOST", Critical, Cluster;
     Rebuilding = "REBUILDING", Act, Cluster;

@@ -32,7 +32,8 @@ use mks_proto::v1::{
     BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
     GetManyRequest, GetManyResponse, GetRequest, GetResponse, PutIfRequest, PutKeepingTtlRequest, PutRequest,
     PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, SessionResponse,
-    TouchRequest, ViewRequest, ViewResponse, WatchRequest, WatchResponse, WriteResponse,
+    TouchRequest, TransactRequest, TransactResponse, ViewRequest, ViewResponse, WatchRequest, WatchResponse,
+    WriteResponse,
 };
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use session::Session;
@@ -197,6 +198,11 @@ impl Kv for KvService {
     async fn batch_if(&self, request: Request<BatchIfRequest>) -> Result<Response<BatchResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.batch_if(message)).await?;
         Ok(Response::new(convert::batch(&self.handle, reply, &signer)?))
+    }
+
+    async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.transact(message)).await?;
+        Ok(Response::new(convert::transacted(&self.handle, reply, &signer)?))
     }
 
     async fn touch(&self, request: Request<TouchRequest>) -> Result<Response<WriteResponse>, Status> {

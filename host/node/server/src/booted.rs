@@ -12,9 +12,12 @@ use mks_epoch_log::storage::RetryingStore;
 use mks_epoch_log::{EpochLog, RaftLog};
 use mks_logic::cluster::{SERVING_LEVEL, State};
 use mks_logic::index::digest::DigestTable;
+use mks_logic::model::id::Key;
 use mks_logic::model::id::NodeId;
+use mks_logic::model::version::Version;
 use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::StoreError;
+use mks_logic::replica::load_unsettled;
 use mks_logic::replica::scrub::{self, StoredScrub};
 use mks_logic::salvage::Salvage;
 use mks_os::clock::NodeClock;
@@ -35,6 +38,13 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+
+/// What a node finds in its store to go on with.
+struct Unfinished {
+    scrub: StoredScrub,
+    /// The keys on which a transaction has not finished.
+    unsettled: Vec<(Key, Version)>,
+}
 
 /// The socket and the queues from which the event loop gets its work.
 struct EventLoopInputs {
@@ -87,7 +97,7 @@ impl BootedNode {
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.until_serving(&handle).await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
-                Ok(Some((digests, scrub))) if self.load_plugins(&state).await? => {
+                Ok(Some((digests, unfinished))) if self.load_plugins(&state).await? => {
                     self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;
@@ -100,7 +110,7 @@ impl BootedNode {
                         pause,
                     ));
                     let inputs = EventLoopInputs { gossip, events, event_queue, queues };
-                    let parts = self.event_loop_parts(&handle, state, digests, scrub, inputs)?;
+                    let parts = self.event_loop_parts(&handle, state, digests, unfinished, inputs)?;
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
                     let maker = seed(self.log.boot_id());
@@ -163,7 +173,7 @@ impl BootedNode {
         handle: &Handle,
         state: Arc<State>,
         digests: SharedDigests,
-        scrub: StoredScrub,
+        Unfinished { scrub, unsettled }: Unfinished,
         inputs: EventLoopInputs,
     ) -> anyhow::Result<EventLoopParts> {
         let EventLoopInputs { gossip, events, event_queue, queues } = inputs;
@@ -201,6 +211,7 @@ impl BootedNode {
             gossip: self.config.gossip,
             seed: seed(self.log.boot_id()),
             scrub,
+            unsettled,
             may_lack_unsynced: store.may_lack_unsynced,
         });
         Ok(EventLoopParts {
@@ -239,13 +250,13 @@ impl BootedNode {
     /// Loads the anti-entropy digests on a blocking thread, and rebuilds missing or damaged ones. Returns `None` if the
     /// node stops meanwhile.
     ///
-    /// Also returns the keys that a scrub has restored but that still need checking against other replicas.
+    /// Also returns the work that the previous process has left.
     async fn digests(
         &self,
         state: &State,
         lifecycle: &Arc<Lifecycle>,
-    ) -> anyhow::Result<Option<(SharedDigests, StoredScrub)>> {
-        let keyspaces: Vec<_> = state.all_copies_max().collect();
+    ) -> anyhow::Result<Option<(SharedDigests, Unfinished)>> {
+        let (keyspaces, partition_bits) = (Vec::from_iter(state.all_copies_max()), state.partition_bits);
         let store = Arc::clone(&self.opened.store);
         let lifecycle = Arc::clone(lifecycle);
         let stopped = self.stopped.clone();
@@ -261,11 +272,13 @@ impl BootedNode {
                 !*stopped.borrow()
             };
             let table = DigestTable::open_with_progress(&*store, keyspaces, &mut watch);
-            Ok::<_, StoreError>((table?, scrub::load(&*store)?))
+            let (table, scrub) = (table?, scrub::load(&*store)?);
+            Ok::<_, StoreError>((table, Unfinished { scrub, unsettled: load_unsettled(&*store, partition_bits)? }))
         };
         let table = tokio::task::spawn_blocking(open).await.context("the thread that loads the digests panicked")?;
-        let (table, scrub) = table.map_err(anyhow::Error::from).context("can't load the digests of the records")?;
-        Ok(table.map(|table| (SharedDigests::new(table), scrub)))
+        let (table, unfinished) =
+            table.map_err(anyhow::Error::from).context("can't load the digests of the records")?;
+        Ok(table.map(|table| (SharedDigests::new(table), unfinished)))
     }
 
     /// Serves until a stop is requested or a component fails. Then closes the client ports, and stops the event loop.

@@ -24,7 +24,7 @@ mod tests;
 
 pub use create::Created;
 pub use create::segment::Segmented;
-pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, Segment, SourceError};
+pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, Segment, SnapshotCall, SourceError};
 pub use delete::Deleted;
 pub use delete::holds::{Hold, Holder};
 pub use delete::retention::Retention;

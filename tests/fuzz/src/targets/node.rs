@@ -69,6 +69,7 @@ impl Harness {
             gossip: GossipSettings::default(),
             seed: 1,
             scrub: StoredScrub::default(),
+            unsettled: Vec::new(),
             may_lack_unsynced: false,
         };
         let disk = Disk::default();

@@ -52,8 +52,8 @@ pub fn run(input: &[u8]) {
             if kind % 9 != 5 {
                 assert_within_limits(&request);
             }
-            // A batch is never forwarded as a whole.
-            if !matches!(request.operation, Operation::Batch { .. }) {
+            // These are never forwarded as a whole.
+            if !matches!(request.operation, Operation::Batch { .. } | Operation::Transaction { .. }) {
                 assert_eq!(decode_request(encode_request(&request)), Ok(request));
             }
         }
@@ -81,6 +81,9 @@ fn assert_within_limits(request: &Request) {
         Operation::Get { key } | Operation::Delete { key } | Operation::Touch { key } => fits(key, None),
         Operation::PutState { key, state } => fits(key, Some(state)),
         Operation::Apply { key, operation: text } | Operation::View { key, query: text } => fits(key, Some(text)),
+        // The event loop checks the sizes of a transaction.
+        Operation::Transaction { items } => items.iter().for_each(|item| fits(&item.key, None)),
+        Operation::Step(step) => panic!("a client sends no steps: {step:?}"),
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
         Operation::Pack(pack) => panic!("a session reads nothing for a backup: {pack:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),
@@ -150,19 +153,23 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// One session operation for each kind of conditional write.
-fn conditional() -> [v1::SessionOperation; 3] {
+fn conditional() -> [v1::SessionOperation; 4] {
     use v1::condition::When;
-    use v1::session_operation::Operation::{BatchIf, DeleteIf, PutIf};
+    use v1::session_operation::Operation::{BatchIf, DeleteIf, PutIf, Transact};
     let key = || Some(v1::Key { keyspace: "locks".into(), partition_key: "key".into(), ..v1::Key::default() });
     let only = |when| Some(v1::Condition { when: Some(when) });
     let put = Some(v1::PutRequest { key: key(), value: "value".into(), options: None });
     let delete = Some(v1::DeleteRequest { key: key(), options: None });
     let item =
         |condition| v1::BatchIfItem { item: Some(v1::BatchItem { key: key(), ..Default::default() }), condition };
+    let action = Some(v1::transact_item::Action::Put("value".into()));
+    let checked_put =
+        v1::TransactItem { key: key(), condition: only(When::Absent(true)), action, ..Default::default() };
     [
         PutIf(v1::PutIfRequest { put, condition: only(When::Absent(true)) }),
         DeleteIf(v1::DeleteIfRequest { delete, condition: only(When::Revision(1 << 60)) }),
         BatchIf(v1::BatchIfRequest { items: vec![item(only(When::Present(true))), item(None)], options: None }),
+        Transact(v1::TransactRequest { items: vec![checked_put], options: None }),
     ]
     .map(|operation| v1::SessionOperation { id: 9, operation: Some(operation) })
 }

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use mks_logic::cluster::access::Access;
 use mks_logic::cluster::{DiskHistory, DiskMark, LEVEL, MarkKeeper, State};
 use mks_logic::index::dots::DotAllocator;
-use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::model::time::Now;
+use mks_logic::model::version::Version;
 use mks_logic::node::Node;
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::job::{JobId, WriteJob};
@@ -48,6 +49,7 @@ pub struct Machine {
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
     pub scrub: StoredScrub,
+    pub unsettled: Vec<(Key, Version)>,
     /// Whether a process has ended on this machine.
     pub has_crashed: bool,
     pub dots: DotAllocator,
@@ -118,6 +120,7 @@ impl Machine {
             damage: Damage::default(),
             digests: SharedDigests::default(),
             scrub: StoredScrub::default(),
+            unsettled: Vec::new(),
             has_crashed: false,
             dots: DotAllocator::default(),
             plugins: MockPlugins::Healthy,

@@ -5,11 +5,11 @@ use super::event::{Event, ProcessEvent};
 use crate::mocks::digests::SharedDigests;
 use crate::mocks::log;
 use crate::mutation::Mutation;
-use crate::plan::MS;
+use crate::plan::{MS, PARTITION_BITS};
 use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::NodeId;
 use mks_logic::node::{Node, NodeOptions};
-use mks_logic::replica::scrub;
+use mks_logic::replica::{load_unsettled, scrub};
 use std::sync::Arc;
 
 impl World {
@@ -99,10 +99,12 @@ impl World {
     pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);
-        let opened = SharedDigests::open(&machine.disk, keyspaces)
-            .and_then(|digests| Ok((digests, scrub::load(&machine.disk)?)));
+        let opened = SharedDigests::open(&machine.disk, keyspaces).and_then(|digests| {
+            Ok((digests, scrub::load(&machine.disk)?, load_unsettled(&machine.disk, PARTITION_BITS)?))
+        });
         match opened {
-            Ok((digests, scrub)) => {
+            Ok((digests, scrub, unsettled)) => {
+                machine.unsettled = unsettled;
                 machine.digests = digests;
                 machine.scrub = scrub;
                 true
@@ -121,9 +123,11 @@ impl World {
         let machine = self.machine(id);
         let boot_id = machine.boot_id;
         let scrub = std::mem::take(&mut machine.scrub);
+        let unsettled = std::mem::take(&mut machine.unsettled);
         // The simulator stops no node in order.
         let may_lack_unsynced = machine.has_crashed;
-        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, scrub, may_lack_unsynced }));
+        machine.node =
+            Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, scrub, unsettled, may_lack_unsynced }));
         self.note(|| format!("{id} starts as {boot_id}"));
         self.show_disk(id);
         self.publish_state(id);

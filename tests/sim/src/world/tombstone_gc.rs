@@ -87,7 +87,15 @@ impl World {
         for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
             let rules = [(KEYSPACE, PurgeRule::Latest)].into();
             let after = bytes::Bytes::new();
-            let purge = Purge { partition, watermark, horizon: None, rules, scans_all: true, after };
+            let purge = Purge {
+                partition,
+                watermark,
+                horizon: None,
+                rules,
+                snapshots: Default::default(),
+                scans_all: true,
+                after,
+            };
             self.gc_work(id, &GcWork::Purge(purge));
         }
     }

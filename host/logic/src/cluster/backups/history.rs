@@ -45,6 +45,7 @@ impl State {
             }
             OpenEarly { .. } => "an incomplete restore opened the keyspaces that it had fully restored".to_string(),
             Completed { .. } | Restored { .. } | Checked { .. } | Begin { .. } | FoundClone { .. } => return None,
+            OpenSnapshot { .. } | CloseSnapshot { .. } => return None,
         })
     }
 }

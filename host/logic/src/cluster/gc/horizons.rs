@@ -109,5 +109,6 @@ impl State {
             horizons.first = closed;
         }
         self.horizons = horizons;
+        self.expire_snapshots(wall_ms);
     }
 }

@@ -92,7 +92,7 @@ impl WriteOp {
         let asked = self.fallbacks.iter_mut().find(|s| s.node == node);
         let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return WriteStep::Wait };
         match outcome {
-            WriteOutcome::Stored => {
+            WriteOutcome::Stored | WriteOutcome::StoredUnseen => {
                 fallback.answer = Some(true);
                 self.tally.ack_hint(slot, fallback.zone);
             }

@@ -1,4 +1,6 @@
 use super::*;
+use crate::model::holds::{Age, AttemptId, Content, Intent, Note, SavedValue};
+use crate::model::id::{Key, KeyspaceId};
 use crate::model::trail::{Attempt, TRAIL_MAX, TrailEntry};
 use crate::model::version::value_digest;
 use proptest::prelude::*;
@@ -249,6 +251,27 @@ fn format_7_stays_compatible() {
     assert_eq!(Record::decode(&Bytes::from_static(V7)), Ok(record));
 }
 
+/// The record of [`V4`] in format 8, with an intent, a note and two saved values.
+const V8: &[u8] = include_bytes!("../../../fixtures/record_v8.bin");
+
+#[test]
+fn format_8_stays_compatible() {
+    let mut version = Record::decode(&Bytes::from_static(V4)).unwrap().versions.remove(0);
+    let key = Key { keyspace: KeyspaceId(5), partition_key: "ada".into(), sort_key: "2027".into() };
+    let (number, snapshot) = (Hlc(0x0192_5D3A_7F00_0041), Epoch(9));
+    let content = Content { value: Some("next".into()), expires_ms: 1_900_000_000_000 };
+    let (attempt, age) = (AttemptId { pivot: key.clone(), number: number.next() }, Age { began_ms: 77, id: u64::MAX });
+    Arc::make_mut(version.trail.as_mut().unwrap()).replace_holds(Holds {
+        intent: Some(Intent { attempt, number, age, patience_ms: 1_012, snapshot, write: Some(content.clone()) }),
+        notes: vec![Note { number: number.previous(), id: 7, snapshot, others: vec![(key, Hlc(64))] }],
+        saved: [(Epoch(4), Content::default()), (snapshot, content)]
+            .map(|(snapshot, content)| SavedValue { snapshot, revision: Hlc(snapshot.0), content })
+            .into(),
+    });
+    assert_eq!(Record::of(version.clone()).encode(), V8);
+    assert_eq!(Record::decode(&Bytes::from_static(V8)), Ok(Record::of(version)));
+}
+
 /// The record of [`V3`] after a touch.
 const V7_TOUCHED: &[u8] = include_bytes!("../../../fixtures/record_v7_touched.bin");
 
@@ -286,5 +309,5 @@ fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
 
 #[test]
 fn an_unknown_format_is_reported_as_a_future_format() {
-    assert_eq!(Record::decode(&Bytes::from_static(&[8, 0])), Err(DecodeError::FutureFormat(8)));
+    assert_eq!(Record::decode(&Bytes::from_static(&[9, 0])), Err(DecodeError::FutureFormat(9)));
 }

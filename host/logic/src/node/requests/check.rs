@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the limits on sizes.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{Duty, Keyspace};
+use crate::cluster::{Duty, Keyspace, TRANSACTION_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId};
 use crate::model::kind::Feature;
@@ -13,7 +13,10 @@ use crate::protocol::operation::{Condition, Item, Operation};
 use crate::protocol::page::{ARGUMENT_BYTES_MAX, Show, Span};
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
+use crate::protocol::transaction::{self, TransactionItem};
+use alloc::collections::BTreeSet;
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Node {
@@ -57,6 +60,8 @@ impl Node {
             Operation::List(listing) => self.check_span(request, &listing.span, listing.show),
             Operation::Watch(poll) => self.check_span(request, &poll.span, poll.show),
             Operation::Pack(pack) => self.check_span(request, &pack.span, Show::Keys),
+            Operation::Transaction { items } => self.check_transaction(request, items),
+            Operation::Step(step) => self.check_item(request, &step.item),
         }
     }
 
@@ -181,6 +186,44 @@ impl Node {
             self.check_ordering(request, &item.key, item.condition)?;
             self.check_lifetime(&item.key, item.expires_ms)
         })
+    }
+
+    fn check_transaction(&self, request: &Request, items: &[TransactionItem]) -> Result<(), OpError> {
+        if self.view.state.level < TRANSACTION_LEVEL {
+            let members = self.view.state.members.keys().copied().filter(|node| self.view.state.has_living(*node));
+            let nodes: Vec<_> = members.filter(|node| !self.view.supports(*node, TRANSACTION_LEVEL)).collect();
+            // The level rises moments after the last upgrade.
+            return Err(if nodes.is_empty() { OpError::NotAdmitted } else { OpError::NotUpgraded { nodes } });
+        }
+        too_large("the number of items of a transaction", items.len(), transaction::ITEMS_MAX)?;
+        too_large("a transaction", request.bytes(), transaction::BYTES_MAX)?;
+        if items.is_empty() {
+            return Err(OpError::Invalid("the transaction is empty; send at least one item".into()));
+        }
+        let mut keys = BTreeSet::new();
+        (0..).zip(items).try_for_each(|(position, item)| {
+            let repeated = "an earlier item has the same key. Nothing was done; give each key one item";
+            let checked = if keys.insert(&item.key) {
+                self.check_item(request, item)
+            } else {
+                Err(OpError::Invalid(repeated.into()))
+            };
+            checked.map_err(|error| OpError::Item { position, error: error.into() })
+        })
+    }
+
+    /// Checks an item of a transaction like the single request that does the same.
+    fn check_item(&self, request: &Request, item: &TransactionItem) -> Result<(), OpError> {
+        let keyspace @ Keyspace { name, .. } = self.view.keyspace(item.key.keyspace)?;
+        if !keyspace.is_linearizable() {
+            return Err(OpError::Invalid(format!(
+                "keyspace {name:?} is not linearizable, so it can't take part in a transaction or a consistent read. \
+                 Nothing was done; use a keyspace from `mks keyspace create NAME --linearizable`"
+            )));
+        }
+        self.check_key(request, &item.key)?;
+        self.check_ordering(request, &item.key, None)?;
+        item.single_request().map_or(Ok(()), |single| self.check_request(&single))
     }
 
     fn check_write(

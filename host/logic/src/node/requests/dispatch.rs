@@ -60,7 +60,7 @@ impl Node {
 
     /// Starts a client request that has passed its checks. If this returns `Ok`, the caller must not reply to the
     /// client. Either the reply was already sent, or a running operation will send it.
-    fn start_request(
+    pub(super) fn start_request(
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
@@ -72,6 +72,10 @@ impl Node {
         }
         if self.needs_validation(&request) {
             self.start_validation(step, (waiter, deadline), request);
+            return Ok(());
+        }
+        if matches!(request.operation, Operation::Transaction { .. }) {
+            self.start_transaction(step, (waiter, deadline), request);
             return Ok(());
         }
         if request.origin.restores() && !matches!(request.reach, Reach::Named(_)) {
@@ -151,6 +155,9 @@ impl Node {
             Operation::Pack(pack) => {
                 self.start_pack(step, client, pack);
                 Ok(())
+            }
+            Operation::Transaction { .. } | Operation::Step(_) => {
+                Err(OpError::Invalid("a transaction needs linearizable keyspaces; nothing was done".into()))
             }
         }
     }

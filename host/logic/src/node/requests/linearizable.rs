@@ -10,6 +10,8 @@
 mod attempts;
 mod queue;
 
+pub(super) use queue::transaction_id;
+
 use super::plugin::PluginCall;
 use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
@@ -20,7 +22,7 @@ use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
 use crate::node::subsystems::proposer::{PaxosTarget, found};
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::protocol::answer::Reply;
+use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::{OpError, WriteEffect};
 use crate::protocol::message::{Message, PaxosAsk, Tag, Vote, Want};
 use crate::protocol::operation::Operation;
@@ -47,7 +49,7 @@ pub(crate) struct Peek {
 }
 
 const fn may_forward(waiter: Waiter) -> bool {
-    matches!(waiter, Waiter::Client(_) | Waiter::Item { .. })
+    matches!(waiter, Waiter::Client(_) | Waiter::Item { .. } | Waiter::Step { .. })
 }
 
 impl Node {
@@ -75,7 +77,7 @@ impl Node {
         if self.view.state.losses.include(place) && !request.origin.restores() {
             return Err(OpError::DataLost { keyspace: self.view.keyspace(keyspace)?.name.clone() });
         }
-        if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. }) {
+        if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. } | Waiter::Step { .. }) {
             self.identify_write(step, client.0, &mut request);
         }
         let is_owner = self.view.state.owners_of(partition, keyspace).read.contains(&self.view.me);
@@ -180,10 +182,22 @@ impl Node {
     /// Handles the reply to a linearizable request that this node has forwarded.
     pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         match reply {
+            Ok(Answer::Waiting) => self.ops.postpone_hedge(tag, step.now.mono_us + TAKE_OVER_US),
             Err(error) if error.effect() == WriteEffect::NothingHere => self.take_over(step, tag, false),
             reply => self.finish(step, tag, reply),
         }
         self.ops.drop_ended_hedges();
+    }
+
+    /// Tells the node that has forwarded the operation `tag`, if any, that it waits for a transaction. Another proposer
+    /// could not serve it sooner.
+    pub(crate) fn keep_waiting(&self, step: &mut Step<'_>, tag: Tag) {
+        let waiter_of = |tag| self.ops.get(&tag).map(|op| op.waiter);
+        let waiter =
+            waiter_of(tag).and_then(|own| if let Waiter::Plugin(outer) = own { waiter_of(outer) } else { Some(own) });
+        if let Some(Waiter::Peer { node, tag }) = waiter {
+            self.send(step, node, Message::Forwarded { tag, reply: Ok(Answer::Waiting) });
+        }
     }
 
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
@@ -230,7 +244,7 @@ impl Node {
         may_have_run: bool,
     ) {
         let Some(key) = request.operation.key().cloned() else { return impossible() };
-        if may_have_run && !request.operation.reads() {
+        if may_have_run && request.operation.needs_trail() {
             self.note_unknown_outcome(waiter, &request);
             request.retried = true;
         }
@@ -301,14 +315,21 @@ impl Node {
         if let Some(Op { kind: OpKind::Peek(peek), .. }) = self.ops.get_mut(&tag) {
             peek.is_overdue |= is_overdue;
         }
-        let Some(Op { kind: OpKind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { waiter, kind: OpKind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
         let votes = &peek.votes;
         let version = peek.votes.latest();
         let expired_ms = self.view.time_passed(step.now).unix_ms().max(votes.purged().expired_ms);
         let is_expired = version.is_some_and(|version| version.is_expired(expired_ms));
         // Answers from the owners of an earlier ring prove nothing if they were given in a later epoch.
         let is_current = self.view.is_for_current_owners(&peek.key, votes);
-        if votes.is_chosen() && is_current && !is_expired {
+        // A backup may need a value that the key has saved, and a range ignores intents.
+        let is_held = version.is_some_and(|version| match waiter {
+            Waiter::Pack { .. } => !version.holds().is_empty(),
+            Waiter::List { .. } => false,
+            _ => version.holds().intent.is_some(),
+        });
+        let needs_round = !is_current || is_expired || is_held;
+        if votes.is_chosen() && !needs_round {
             let latest = version.map(|version| version.written).unwrap_or_default();
             let answer = found(version.filter(|version| !version.is_tombstone()).cloned(), latest);
             self.stats.paxos.fast_reads += 1;
@@ -320,7 +341,7 @@ impl Node {
         let is_quorate = votes.verdict() == Verdict::Won && !votes.unanswered().any(|owner| owner == self.view.me);
         let waits =
             votes.unanswered().any(is_due) && !(peek.is_overdue && (is_quorate || votes.refusers().count() > 0));
-        if waits && is_current && !is_expired {
+        if waits && !needs_round {
             return;
         }
         let Some(Op { waiter, deadline, kind: OpKind::Peek(peek), .. }) = self.ops.remove(tag) else {

@@ -82,7 +82,7 @@ impl Node {
             Some(OpKind::Pack(op)) => self.pack_timed_out(op),
             Some(OpKind::Peek(peek)) => peek.votes.timed_out(false),
             Some(OpKind::Queued(_)) => {
-                return self.with_proposer(step, |proposer, _, neighbors| proposer.on_deadline(neighbors, tag));
+                return self.with_proposer(step, |proposer, cx, neighbors| proposer.on_deadline(cx, neighbors, tag));
             }
             Some(OpKind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(OpKind::Validation(op)) => op.timed_out(&self.view.state),
@@ -181,6 +181,7 @@ impl Node {
             Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
             Waiter::Pack { page, record } => self.on_record_confirmed(step, page, record, reply),
             Waiter::List { page, read } => self.on_key_confirmed(step, page, read, reply),
+            Waiter::Step { transaction, position } => self.step_replied(step, transaction, position, reply),
             Waiter::Replied => {}
         }
     }

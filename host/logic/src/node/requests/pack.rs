@@ -83,6 +83,14 @@ impl Node {
         if self.view.state.losses.open.contains_key(&span.keyspace) {
             return Err(OpError::DataLost { keyspace: keyspace.name.clone() });
         }
+        if let Some(snapshot) = pack.snapshot.filter(|epoch| !self.view.state.open_snapshots().open.contains(epoch)) {
+            let closed = "the snapshot of the backup has closed. Run the backup again";
+            return Err(if snapshot > self.view.state.epoch {
+                OpError::NoOwner
+            } else {
+                OpError::Invalid(closed.into())
+            });
+        }
         let owners = self.view.state.owners_of(span.partition, span.keyspace);
         // No leader may be there to admit a node of the remaining regions.
         let duty = if without_regions.is_empty() { Duty::Represent } else { Duty::Count };
@@ -137,7 +145,9 @@ impl Node {
         if progress.done + reachable.len() < progress.needed {
             return self.pack_elsewhere(step, tag, self.uncompared(partition, &progress));
         }
-        if progress.done >= progress.needed && self.store_refusal(place).is_none() {
+        // This node may still be storing an intent of a transaction that belongs to the snapshot.
+        let is_drained = op.pack.snapshot.is_none() || self.moves.is_drained(&self.jobs);
+        if progress.done >= progress.needed && is_drained && self.store_refusal(place).is_none() {
             return self.read_pack(step, tag, PackStage::Read);
         }
         let (running, idle): (Vec<NodeId>, Vec<NodeId>) =

@@ -38,6 +38,18 @@ pub struct Stats {
     /// Gossip datagrams that had a valid MAC but were dropped, by [`Dropped`] reason.
     pub gossip_dropped: [u64; Dropped::ALL.len()],
     pub paxos: PaxosStats,
+    pub transactions: TransactionStats,
+}
+
+/// Counters of what transactions have cost each other and other requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TransactionStats {
+    /// Attempts of this node's transactions that others have aborted, and that it has begun again.
+    pub conflicts: u64,
+    /// Requests and steps that had to wait on this node, because a transaction held their key.
+    pub waits: u64,
+    /// Attempts that this node has begun to abort or to finish in place of their coordinator.
+    pub settlements: u64,
 }
 
 /// Counters of the requests that this node has coordinated in linearizable keyspaces.
@@ -82,6 +94,8 @@ pub struct Load {
     pub hedges: usize,
     /// Paxos rounds that the node is running.
     pub rounds: usize,
+    /// Transactions that the node coordinates or settles.
+    pub transactions: usize,
     /// Read repairs in flight.
     pub repairs: usize,
     /// Unfinished disk jobs of hinted handoff.

@@ -9,6 +9,7 @@
 
 mod promises;
 mod offers;
+mod unsettled;
 
 pub(crate) use offers::HeldOffer;
 
@@ -30,6 +31,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use promises::{KeyHash, Promises};
+use unsettled::Unsettled;
 
 /// How far the stored bound is raised above the latest promise: one second. It is raised again after half that time, so
 /// a steady stream of promises never waits for the disk.
@@ -65,6 +67,8 @@ struct Prepare {
 #[derive(Debug)]
 struct UnsyncedWrite {
     hash: KeyHash,
+    /// Set if the write may end an intent or a note of this key.
+    held_key: Option<Key>,
     /// `None` for a repair.
     proposal: Option<AcceptedProposal>,
 }
@@ -94,6 +98,7 @@ pub(crate) struct Acceptor {
     held_offers: Vec<HeldOffer>,
     /// The total size of the values in `held_offers`.
     held_bytes: usize,
+    pub(crate) unsettled: Unsettled,
 }
 
 /// How far this node may have purged a partition, and the epoch of that GC watermark.
@@ -104,6 +109,15 @@ fn purged_of(view: &NodeView, gc: &TombstoneGc, partition: PartitionId) -> (Epoc
 }
 
 impl Acceptor {
+    /// `stored` has the versions with an intent or a note.
+    pub(crate) fn new(stored: &[(Key, Version)]) -> Self {
+        let mut acceptor = Self::default();
+        for (key, version) in stored {
+            acceptor.unsettled.note(0, key, version.written, version.holds());
+        }
+        acceptor
+    }
+
     /// The unfinished writes of a key, each with its ballot.
     fn writes_of(&self, hash: KeyHash) -> impl Iterator<Item = (JobId, Hlc)> + '_ {
         self.ballots.range((hash, JobId(0))..=(hash, JobId(u64::MAX))).map(|((_, job), ballot)| (*job, *ballot))
@@ -212,7 +226,7 @@ impl Acceptor {
             cx.stats.invalid_messages += 1;
             return Err(Vote::Refused(Refused::Damaged));
         }
-        if !cx.jobs.has_memory(&cx.view.limits, version.value_bytes()) {
+        if !cx.jobs.has_memory(&cx.view.limits, version.bytes()) {
             return Err(Vote::Refused(Refused::Busy));
         }
         self.check_ballot(cx, gc, recipient.node, hash, version.written, self.promises.ballot(hash))?;
@@ -234,13 +248,14 @@ impl Acceptor {
         }
     }
 
-    /// Tracks a disk job that stores a version with `ballot` in a linearizable keyspace: a proposal, or a repair.
-    pub(crate) fn note_write(&mut self, view: &NodeView, job: JobId, key: &Key, ballot: Hlc, is_repair: bool) {
-        let hash = KeyHash::of(key, view);
+    /// Tracks a disk job that stores a version in a linearizable keyspace: a proposal, or a repair.
+    pub(crate) fn note_write(&mut self, view: &NodeView, job: JobId, key: &Key, version: &Version, is_repair: bool) {
+        let (hash, ballot) = (KeyHash::of(key, view), version.written);
+        let held_key = self.unsettled.note(view.step_us, key, ballot, version.holds()).then(|| key.clone());
         if is_repair && ballot < self.promises.ballot(hash) {
             self.promises.add_unvoted(hash, ballot, view.state.epoch);
         }
-        self.writes.insert(job, UnsyncedWrite { hash, proposal: None });
+        self.writes.insert(job, UnsyncedWrite { hash, held_key, proposal: None });
         self.ballots.insert((hash, job), ballot);
     }
 
@@ -260,8 +275,11 @@ impl Acceptor {
         job: JobId,
         outcome: &WriteOutcome,
     ) -> Option<(VoteRecipient, Vote)> {
-        let UnsyncedWrite { hash, proposal } = self.writes.remove(&job)?;
+        let UnsyncedWrite { hash, held_key, proposal } = self.writes.remove(&job)?;
         let ballot = self.ballots.remove(&(hash, job)).unwrap_or_default();
+        if let Some(key) = held_key.filter(|_| outcome.is_stored()) {
+            self.unsettled.stored(&key, ballot);
+        }
         if *outcome == WriteOutcome::Refused(Refused::Store) {
             // After a store error the version may be readable, although a power cut could still take it back.
             self.promises.add_unvoted(hash, ballot, cx.view.state.epoch);

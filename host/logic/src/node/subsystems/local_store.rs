@@ -54,14 +54,14 @@ pub(crate) fn submit_write(cx: &mut NodeContext<'_>, acceptor: &mut Acceptor, mu
             cx.jobs.unsynced.begin(job.job, key, version.written);
         }
     }
-    cx.jobs.note_bytes(job.job, version.value_bytes());
+    cx.jobs.note_bytes(job.job, version.bytes());
     if let Some(id) = *receipt {
         cx.jobs.note_receipt(job.job, id);
     }
     // A stored version of a linearizable key counts as a Paxos vote, so even a repair must be fsynced.
     if version.trail.is_some() {
         *durability = Durability::Sync;
-        acceptor.note_write(cx.view, job.job, key, version.written, !origin.is_new());
+        acceptor.note_write(cx.view, job.job, key, version, !origin.is_new());
     }
     cx.out.push(Effect::Disk(Job::Write(Box::new(job))));
 }

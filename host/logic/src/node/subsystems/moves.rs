@@ -170,8 +170,10 @@ pub(crate) struct Moves {
     flushing: bool,
     /// The epoch in which the latest rebuild of any member began.
     rebuild_began: Epoch,
-    /// The last disk job submitted before a ring change last started or ended, or a rebuild began. Once it has
-    /// finished, so have all earlier writes.
+    /// The epoch in which the latest snapshot of a backup began.
+    snapshot_began: Epoch,
+    /// The last disk job submitted before a ring change last started or ended, or a rebuild or a snapshot began. Once
+    /// it has finished, so have all earlier writes.
     change_barrier: JobId,
     /// For each partition that this node owns in the current or next ring, the lowest replication factor that makes it
     /// an owner. For example, 3 if it is third in the owner list.
@@ -202,6 +204,7 @@ impl Default for Moves {
             durable: Epoch(0),
             flushing: false,
             rebuild_began: Epoch(0),
+            snapshot_began: Epoch(0),
             change_barrier: JobId(0),
             owned: BTreeMap::new(),
             copies: BTreeMap::new(),
@@ -235,7 +238,8 @@ impl Moves {
         self.owned.keys().copied().collect()
     }
 
-    /// Whether this node has finished all writes that it accepted before the latest ring change or rebuild began.
+    /// Whether this node has finished all writes that it accepted before the latest ring change, rebuild or snapshot
+    /// began.
     pub(crate) fn is_drained(&self, jobs: &Jobs) -> bool {
         jobs.have_ended_up_to(self.change_barrier)
     }
@@ -433,6 +437,9 @@ impl Subsystem for Moves {
         let state = &cx.view.state;
         if core::mem::replace(&mut self.rebuild_began, state.rebuilds.last_began()) < self.rebuild_began {
             self.change_barrier = cx.serial.last_job();
+        }
+        if let Some(snapshot) = state.snapshots.last().filter(|snapshot| snapshot.epoch > self.snapshot_began) {
+            (self.snapshot_began, self.change_barrier) = (snapshot.epoch, cx.serial.last_job());
         }
         let lacks =
             |partition: &PartitionId| gains(cx.view, *partition) || state.rebuilds.doubts(cx.view.me, *partition);

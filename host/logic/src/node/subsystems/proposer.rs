@@ -14,6 +14,7 @@
 mod promise_cache;
 mod offers;
 mod endings;
+mod waits;
 
 use super::Subsystem;
 use super::acceptor::Acceptor;
@@ -23,6 +24,7 @@ use crate::cluster::RingDigest;
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::index::digest::key_hash;
+use crate::model::holds::AttemptId;
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
@@ -34,14 +36,16 @@ use crate::node::shared::view::NodeView;
 use crate::node::{Op, OpKind};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Command, DecideJob, Decided, Decision, Draft, Job};
+use crate::protocol::job::{Action, Command, DecideJob, Decided, Decision, Draft, Job};
 use crate::protocol::message::{OfferBase, PaxosAsk, Purged, Tag, Vote};
 use crate::protocol::request::Request;
+use crate::protocol::transaction::StepOutcome;
 use crate::replica;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use promise_cache::{CachedPromise, PromiseCache};
+use waits::Wait;
 
 /// After another coordinator has aborted a round, the retry waits for a random time up to this many microseconds.
 /// The limit doubles with each failure. This is no `mks_pacing::Backoff`, as rivals with equal pauses collide again.
@@ -58,6 +62,8 @@ pub(crate) struct QueuedCommand {
     pub(crate) command: Command,
     /// The request behind the command, in case another owner takes it over.
     pub(crate) request: Request,
+    /// Whether it waits for a transaction.
+    pub(crate) waits: bool,
 }
 
 /// The requests for one key, and the round that runs for that key.
@@ -68,6 +74,11 @@ struct KeyQueue {
     round: Tag,
     /// The number of rounds that have failed since the last one that succeeded.
     failures: u8,
+    /// Whether any request was a step of a transaction.
+    has_steps: bool,
+    wait: Option<Wait>,
+    /// Whether no round runs, because all requests wait.
+    is_idle: bool,
 }
 
 #[derive(Debug)]
@@ -165,6 +176,12 @@ pub(crate) enum RoundAction {
     Retry(Tag),
     /// Call [`Proposer::retry_if_idle`].
     RetryIfIdle(Tag),
+    /// Call [`Proposer::wake`].
+    Wake(Key),
+    /// Tell the node that has forwarded this request not to take it over.
+    KeepWaiting(Tag),
+    /// Settle the attempt for which the requests of `key` wait.
+    Settle { key: Key, attempt: AttemptId },
 }
 
 /// The parts of the node that the proposer works with.
@@ -186,6 +203,8 @@ pub(crate) struct Proposer {
     retries: BTreeSet<(MonoUs, Tag)>,
     /// When each round stops waiting for this node's own promise.
     own_prepares: BTreeSet<(MonoUs, Tag)>,
+    /// When to look again at each key whose requests wait.
+    looks: BTreeSet<(MonoUs, Key)>,
     promises: PromiseCache,
 }
 
@@ -214,8 +233,14 @@ impl Proposer {
         tag: Tag,
     ) {
         let is_running = self.is_running(&key);
-        self.queues.entry(key.clone()).or_default().requests.push_back(tag);
-        if !is_running {
+        let queue = self.queues.entry(key.clone()).or_default();
+        queue.requests.push_back(tag);
+        queue.has_steps |= Self::command(neighbors.ops, tag).is_some_and(|command| command.step.is_some());
+        let is_idle = queue.is_idle;
+        if queue.wait.is_some() {
+            self.hold_back(cx, neighbors, &key, [(tag, false)]);
+        }
+        if !is_running || is_idle {
             self.start_round(cx, neighbors, key, Hlc::ZERO);
         }
     }
@@ -234,7 +259,7 @@ impl Proposer {
         Hlc(timestamp.0.next_multiple_of(Draft::COMMANDS_MAX as u64))
     }
 
-    /// Starts the next round of a key, with a ballot above `above`. Does nothing if no request waits.
+    /// Starts the next round of a key, with a ballot above `above`. Does nothing if it would serve no request.
     pub(crate) fn start_round(
         &mut self,
         cx: &mut NodeContext<'_>,
@@ -244,11 +269,19 @@ impl Proposer {
     ) {
         let Some(queue) = self.queues.get_mut(&key) else { return };
         queue.requests.retain(|tag| neighbors.ops.contains(tag));
+        queue.is_idle = queue.only_waits(neighbors.ops);
+        if queue.is_idle {
+            return;
+        }
+        if queue.has_steps || queue.wait.is_some() {
+            queue.sort(neighbors.ops);
+        }
         let requests: Vec<Tag> = queue.requests.iter().copied().take(Draft::COMMANDS_MAX).collect();
         let is_first_try = queue.failures == 0;
         let replicas = match cx.view.voters(&key) {
             Ok(replicas) if !requests.is_empty() => replicas,
             result => {
+                self.end_wait(&key);
                 let queue = self.queues.remove(&key).unwrap_or_default();
                 let Err(error) = result else { return };
                 let fail = |tag| RoundAction::Finish { tag, reply: Err(error.clone()) };
@@ -405,14 +438,17 @@ impl Proposer {
             round.requests.iter().filter_map(|tag| Self::command(neighbors.ops, *tag).cloned()).collect();
         let keyspace = cx.view.keyspace(round.key.keyspace).ok();
         let has_documents = keyspace.is_some_and(|keyspace| keyspace.has_documents() && !keyspace.quarantined);
-        let calls_plugin =
-            |command: &Command| command.action.is_typed() || has_documents && command.condition.is_some();
+        let calls_plugin = |command: &Command| {
+            let shows_value = command.condition.is_some() || command.step.is_some() && command.action == Action::Read;
+            command.action.is_typed() || command.question.is_some() || has_documents && shows_value
+        };
         let needs_plugin = commands.iter().any(calls_plugin);
         let plugin = keyspace.map(|keyspace| keyspace.policy().resolver);
         let CachedPromise { ballot, epoch, base, purged } = promise.clone();
         debug_assert!(base.as_ref().is_none_or(|base| base.written < ballot), "the ballots of a key rise");
         let key_hash = key_hash(&round.key.engine_key(cx.view.state.partition_bits));
         let draft = Draft {
+            key: round.key.clone(),
             key_hash,
             base,
             purged,
@@ -420,9 +456,9 @@ impl Proposer {
             epoch,
             wall_ms: cx.view.time_passed(cx.now).unix_ms(),
             trail_writes_max: cx.view.limits.trail_writes_max,
+            snapshots: cx.view.state.open_snapshots(),
             commands,
         };
-        let key = round.key.clone();
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
         let tag = self.enter_step(cx, round, RoundStage::Decide { promise, has_prepared });
@@ -431,7 +467,6 @@ impl Proposer {
                 let job = cx.new_job(JobFor::Own(tag));
                 cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob {
                     job,
-                    key,
                     plugin,
                     has_documents,
                     draft,
@@ -465,7 +500,11 @@ impl Proposer {
         for (request, result) in round.requests.iter().zip(&decision.results) {
             if let Some(Op { kind: OpKind::Queued(queued), .. }) = neighbors.ops.get_mut(request) {
                 // Later writes of the same round may have pushed this one out of the trail.
-                let applied = if let Decided::Applied { revision, .. } = result { Some(*revision) } else { None };
+                let applied = match result {
+                    Decided::Applied { revision, .. } => Some(*revision),
+                    Decided::Stepped(outcome) if let StepOutcome::Committed { number, .. } = **outcome => Some(number),
+                    _ => None,
+                };
                 let entry = decision.version.trail.as_ref().and_then(|trail| trail.find(queued.command.id));
                 queued.command.proposed = queued.command.proposed.or(applied).or(entry.map(|entry| entry.revision));
             }
@@ -493,7 +532,8 @@ impl Subsystem for Proposer {
     type Preconditions<'a> = ();
 
     fn next_wake(&self, _: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
-        self.retries.first().into_iter().chain(self.own_prepares.first()).map(|(at, _)| *at).min()
+        let rounds = self.retries.first().into_iter().chain(self.own_prepares.first()).map(|(at, _)| *at);
+        rounds.chain(self.looks.first().map(|(at, _)| *at)).min()
     }
 
     /// Stops waiting for this node's slow reads, and restarts the failing rounds whose wait has ended.
@@ -502,6 +542,11 @@ impl Subsystem for Proposer {
         overdue.into_iter().for_each(|(_, tag)| self.prepare_all(cx, neighbors, tag));
         let due = self.retries.extract_if(..=(cx.now.mono_us, Tag(u64::MAX)), |_| true);
         neighbors.actions.extend(due.map(|(_, tag)| RoundAction::Retry(tag)));
+        while self.looks.first().is_some_and(|(at, _)| *at <= cx.now.mono_us)
+            && let Some((_, key)) = self.looks.pop_first()
+        {
+            self.look_again(cx, neighbors, key);
+        }
     }
 
     /// Restarts the rounds that the new cluster state has made hopeless, or may allow to succeed.

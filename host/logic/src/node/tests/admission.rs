@@ -180,6 +180,7 @@ fn an_answer_to_the_previous_process_is_ignored() {
         gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
         scrub: StoredScrub::default(),
+        unsettled: Vec::new(),
         may_lack_unsynced: false,
     });
     after.set_state(&state);

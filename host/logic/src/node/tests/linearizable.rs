@@ -3,6 +3,7 @@
 mod losses;
 mod offers;
 mod ranges;
+mod transactions;
 
 use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, LINEARIZABLE_LEVEL, Refusal};
 use crate::coordinator::retry::uuid_v7;

@@ -53,6 +53,7 @@ impl Solo {
             gossip,
             seed: 1,
             scrub: StoredScrub::default(),
+            unsettled: Vec::new(),
             may_lack_unsynced: false,
         });
         Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }

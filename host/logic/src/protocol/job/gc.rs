@@ -2,6 +2,7 @@
 
 use super::JobId;
 use crate::cluster::{Horizon, PurgeRule, Watermark};
+use crate::model::holds::OpenSnapshots;
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::Hlc;
 use alloc::collections::BTreeMap;
@@ -44,6 +45,8 @@ pub struct Purge {
     /// last-write-wins tombstones, as older releases do.
     pub horizon: Option<Horizon>,
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
+    /// The purge drops the saved values that none of these needs.
+    pub snapshots: OpenSnapshots,
     /// Whether the purge must scan all records of the partition. Set if the indexes of tombstones and of expiring
     /// values may be incomplete.
     pub scans_all: bool,

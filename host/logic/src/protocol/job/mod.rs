@@ -16,7 +16,7 @@ pub use gc::{GcJob, GcOutcome, GcWork, Purge};
 pub use hint::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
 pub use moves::{KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
 pub use pack::{PackJob, PackOutcome};
-pub use paxos::{Action, BoundJob, Command, DecideJob, Decided, Decision, Draft};
+pub use paxos::{Action, Blocker, BoundJob, Command, DecideJob, Decided, Decision, Draft, Sight};
 pub use plugin::{PluginInput, PluginJob, PluginOutput};
 pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, ReceiptJob, WriteJob};
 pub use scrub::{Checked, Pass, Scanned, ScrubJob, ScrubOutcome, ScrubProgress, ScrubWork, WideKey};
@@ -218,6 +218,14 @@ impl WriteJob {
     /// Pairs this job with its outcome.
     #[must_use]
     pub fn done(self, written: WriteOutcome) -> Done {
+        if written == WriteOutcome::StoredUnseen {
+            return Done {
+                job: self.job,
+                outcome: Outcome::Written(WriteOutcome::Stored),
+                changed: None,
+                damaged: None,
+            };
+        }
         // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
         let may_have_changed = written.is_stored() || matches!(written, WriteOutcome::Refused(_));
         let damaged = matches!(written, WriteOutcome::Refused(Refused::DamagedRecord)).then(|| self.write.key.clone());

@@ -1,6 +1,7 @@
 //! Jobs for linearizable keyspaces.
 
 use super::JobId;
+use crate::model::holds::{Age, AttemptId, OpenSnapshots};
 use crate::model::id::{Epoch, Key};
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::trail::Arrival;
@@ -8,6 +9,8 @@ use crate::model::version::Version;
 use crate::port::{ResolverHash, TypeError};
 use crate::protocol::message::Purged;
 use crate::protocol::operation::Condition;
+use crate::protocol::transaction::{StepOutcome, TransactionStep};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -24,7 +27,6 @@ pub struct BoundJob {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecideJob {
     pub job: JobId,
-    pub key: Key,
     pub plugin: ResolverHash,
     /// Whether a failed condition reports the value, as a get would return it.
     pub has_documents: bool,
@@ -36,6 +38,7 @@ pub struct DecideJob {
 /// The input of one Paxos round: the latest version of a key, and the requests to apply to it in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Draft {
+    pub key: Key,
     /// A hash of the key. It is the actor that a data type sees, and a plugin failure is attributed to it.
     pub key_hash: u64,
     /// The version with the highest ballot among a majority of the owners. `None` if none of them has a record.
@@ -47,6 +50,7 @@ pub struct Draft {
     pub wall_ms: u64,
     /// The most first attempts that the key's trail lists.
     pub trail_writes_max: usize,
+    pub snapshots: OpenSnapshots,
     /// At most [`Self::COMMANDS_MAX`] requests.
     pub commands: Vec<Command>,
 }
@@ -77,12 +81,46 @@ pub struct Command {
     pub proposed: Option<Hlc>,
     /// The client connection that sent the request. A plugin failure is attributed to this connection.
     pub connection: u64,
+    /// Set if the command belongs to a transaction.
+    pub step: Option<Box<TransactionStep>>,
+    pub sight: Sight,
+}
+
+impl Command {
+    /// Whether the command may change the key's version.
+    #[must_use]
+    pub fn writes(&self) -> bool {
+        self.step.as_deref().map_or(self.action != Action::Read, |step| *step != TransactionStep::Read)
+    }
+}
+
+/// What a read returns of a key that transactions write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Sight {
+    /// The latest value. The read waits for an intent.
+    Latest,
+    /// The value without the key's intent, whose transaction has not been acknowledged.
+    Resolved,
+    /// The value without the transactions that come after this snapshot.
+    Snapshot(Epoch),
+}
+
+/// The intent or the note for which a request must wait.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Blocker {
+    pub attempt: AttemptId,
+    pub age: Age,
+    pub patience_ms: u64,
+    /// A note stops only the transactions whose pivot the key would be.
+    pub is_note: bool,
 }
 
 /// What a request does to a key of a linearizable keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
     Read,
+    /// Only for a step of a transaction: neither returns the value nor changes it.
+    Check,
     Put(Bytes),
     Delete,
     /// Writes the current value again. The command needs a condition that no absent key meets.
@@ -137,4 +175,19 @@ pub enum Decided {
     NotApplied(TypeError),
     /// The key no longer records whether an earlier attempt of the write was applied.
     Forgotten,
+    /// The request has not run, and must wait until a transaction has finished with the key.
+    Blocked(Box<Blocker>),
+    Stepped(Box<StepOutcome>),
+}
+
+impl Decided {
+    /// Whether a condition or a plugin has refused the write itself.
+    #[must_use]
+    pub const fn is_rejection(&self) -> bool {
+        match self {
+            Self::ConditionFailed(_) | Self::DocumentDiffers(_) => true,
+            Self::NotApplied(error) => error.is_refusal(),
+            _ => false,
+        }
+    }
 }

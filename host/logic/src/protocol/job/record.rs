@@ -44,16 +44,28 @@ impl WriteJob {
     /// Whether this write is a delete.
     #[must_use]
     pub fn is_delete(&self) -> bool {
-        self.apply.as_ref().map_or(self.write.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
+        let is_tombstone = self.write.version.is_tombstone() && !self.stages_value();
+        self.apply.as_ref().map_or(is_tombstone, |apply| apply.action == ApplyAction::Delete)
+    }
+
+    /// The lowest revision that the Paxos round of this write can have given.
+    const fn first_of_round(&self) -> Hlc {
+        Hlc((self.write.version.written.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64))
+    }
+
+    /// Whether this write brings a new value in the intent of a transaction.
+    fn stages_value(&self) -> bool {
+        let intent = self.write.version.holds().intent.as_ref().filter(|intent| intent.number >= self.first_of_round());
+        intent.and_then(|intent| intent.write.as_ref()).is_some_and(|content| content.value.is_some())
     }
 
     /// Whether this write is a Paxos proposal of a value from an earlier round. A read makes one if it can't tell that
-    /// the value is chosen.
+    /// the value is chosen, and a transaction when it applies or drops an intent.
     #[must_use]
     pub fn restates_value(&self) -> bool {
-        let first_of_round = (self.write.version.written.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64);
         self.write.origin.is_tentative()
-            && self.write.version.revision().is_some_and(|revision| revision.0 < first_of_round)
+            && self.write.version.revision().is_some_and(|revision| revision < self.first_of_round())
+            && !self.stages_value()
     }
 }
 

@@ -81,7 +81,7 @@ impl PaxosAsk {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Accept { version, .. } => version.value_bytes(),
+            Self::Accept { version, .. } => version.bytes(),
             Self::Peek(_) | Self::Prepare { .. } => 0,
         }
     }
@@ -92,7 +92,7 @@ impl Vote {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Report(report) => report.version.as_ref().map_or(0, Version::value_bytes),
+            Self::Report(report) => report.version.as_ref().map_or(0, Version::bytes),
             _ => 0,
         }
     }

@@ -2,6 +2,7 @@ use super::*;
 use crate::model::id::Epoch;
 use crate::model::record::Record;
 use crate::model::trail::{ANSWER_BYTES_MAX, TRAIL_MAX};
+use crate::protocol::job::Sight;
 use crate::protocol::message::Purged;
 use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
 use alloc::vec::Vec;
@@ -15,7 +16,9 @@ impl History {
     fn new() -> Self {
         let (ballot, purged) = (Hlc::from_ms(NOW_MS), Purged::default());
         Self(Draft {
+            key: key("k"),
             key_hash: 0,
+            snapshots: Default::default(),
             base: None,
             purged,
             ballot,
@@ -69,6 +72,8 @@ fn command(id: u64, action: Action) -> Command {
         arrival,
         proposed: None,
         connection: 0,
+        step: None,
+        sight: Sight::Latest,
     }
 }
 

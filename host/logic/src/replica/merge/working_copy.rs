@@ -3,6 +3,7 @@
 use super::SIBLINGS_MAX;
 use crate::index::digest::{self, Delta};
 use crate::index::dots::DotAllocator;
+use crate::index::expiry::UNSETTLED_S;
 use crate::index::metadata::{RecordMeta, Row, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::index::receipt::Receipt;
@@ -345,6 +346,21 @@ impl WorkingCopy {
         let mut versions = Vec::with_capacity(self.live.len());
         self.live.iter().try_for_each(|sibling| of(sibling).map(|version| versions.push(version)))?;
         Ok(versions)
+    }
+
+    /// Whether a transaction has locked or freed the key, and `record` has the same value and revision as before.
+    pub(super) fn changes_only_holds(&self, ports: Ports<'_>, key: &[u8], record: &Record) -> bool {
+        let [after] = record.versions() else { return false };
+        let (Some(revision), was_held) = (after.revision(), self.expires_s == UNSETTLED_S) else { return false };
+        let Some(before) = self.before.first() else { return after.holds().is_unsettled() && revision == Hlc::ZERO };
+        if (before.digest, before.tombstone) != (after.digest, after.is_tombstone()) {
+            false
+        } else if was_held {
+            // An intent may have put the same value again.
+            read(ports.store, key).is_ok_and(|stored| stored.last_write().and_then(Version::revision) == Some(revision))
+        } else {
+            after.holds().is_unsettled() && revision <= before.written
+        }
     }
 
     /// Returns the metadata of the updated `record`. Appends the resulting changes of the anti-entropy digests to

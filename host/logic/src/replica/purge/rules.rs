@@ -50,6 +50,7 @@ impl<'a> PurgeRules<'a> {
     pub(super) fn verdict(&mut self, rule: PurgeRule, record: &Record) -> Verdict {
         let Some(latest) = record.last_write() else { return Verdict::Keep };
         match (rule, self.horizon) {
+            _ if record.has_holds() => Verdict::Wait,
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal_verdict(record, horizon),
             (PurgeRule::Erased, Some(horizon)) => self.erased_verdict(record, horizon),

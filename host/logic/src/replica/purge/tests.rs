@@ -45,7 +45,15 @@ fn purge_with(
     all.map(|partition| {
         let (mut after, mut all) = (Bytes::new(), 0);
         loop {
-            let purge = Purge { partition, watermark, horizon, rules: rules.clone(), scans_all, after };
+            let purge = Purge {
+                partition,
+                watermark,
+                horizon,
+                rules: rules.clone(),
+                snapshots: Default::default(),
+                scans_all,
+                after,
+            };
             match work(disk.ports(&resolver), &GcWork::Purge(purge)) {
                 GcOutcome::Purged { removed, next: None } => return all + removed,
                 GcOutcome::Purged { removed, next: Some(next) } => (all, after) = (all + removed, next),

@@ -6,6 +6,7 @@ use super::rights::{SignEntry, name_of, require_keyspace_admin, signer_and_messa
 use crate::backup;
 use crate::restore;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use mks_backup::SnapshotCall;
 use mks_format::fault::Fault;
 use mks_format::pack;
 use mks_logic::backup::Undo;
@@ -320,6 +321,18 @@ impl Backup for AdminService {
         let component = backup::plugin(&self.handle, ResolverHash(self.answer(hash)?.into_inner())).await?;
         let piece = |piece| Ok(v1::PluginPiece { data: component.slice_ref(piece) });
         Ok(Response::new(stream::iter(component.chunks(PIECE_BYTES).map(piece).collect::<Vec<_>>()).boxed()))
+    }
+
+    async fn snapshot(&self, request: Request<v1::SnapshotRequest>) -> Result<Response<v1::SnapshotResponse>, Status> {
+        let v1::SnapshotRequest { backup, anew, close } = request.into_inner();
+        let id = backup[..].try_into().map_err(|_| Fault::invalid("the id of the backup must have 16 bytes"))?;
+        let call = match (close, anew) {
+            (true, _) => SnapshotCall::Close,
+            (false, true) => SnapshotCall::Begin,
+            (false, false) => SnapshotCall::Join,
+        };
+        let epoch = backup::snapshot(&self.handle, u128::from_be_bytes(id), call).await;
+        self.answer(epoch.map(|epoch| v1::SnapshotResponse { snapshot: epoch.0 }))
     }
 
     async fn pack(&self, request: Request<v1::PackRequest>) -> Result<Response<v1::PackResponse>, Status> {

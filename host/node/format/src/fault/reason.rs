@@ -88,7 +88,10 @@ macro_rules! reasons {
 
         impl From<&OpError> for Reason {
             fn from(error: &OpError) -> Self {
-                match error { $($($error => Self::$name,)?)+ }
+                match error {
+                    OpError::Item { error, .. } => Self::from(&**error),
+                    $($($error => Self::$name,)?)+
+                }
             }
         }
     };
@@ -129,7 +132,7 @@ reasons! {
     /// The node is overloaded or stopping, has too many connections, or holds too many unread responses.
     Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
         "Send fewer requests at once, and read the pending responses.",
-        from(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) });
+        from(OpError::Busy { .. } | OpError::Locked | OpError::Inspector { error: InspectError::NoSpace(_) });
     /// The cluster is new, and not all of its initial nodes have joined yet.
     Forming = "FORMING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the other nodes.", from(OpError::Forming { .. });
@@ -175,7 +178,7 @@ reasons! {
     /// The condition of a write does not hold, so nothing was written. This is a normal result, not a failure.
     ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
         "The error contains the current value and revision. Use them to decide whether to write again.",
-        from(OpError::ConditionFailed { .. });
+        from(OpError::ConditionFailed { .. } | OpError::ConditionFailedBefore);
     /// The owners can't tell whether an earlier attempt was applied, because the retry is late or the key has changed.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Aborted, CONFLICT, No,
         "Read the key, then write with a new request id if needed.", from(OpError::Forgotten | OpError::Overtaken);

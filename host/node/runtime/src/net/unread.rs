@@ -96,11 +96,19 @@ impl Unread {
     ///
     /// # Errors
     /// `BUSY` if memory is short, and the caller must then drop the reply. Never fails for a write, because
-    /// the client must learn whether it took effect. Its failed conditions lose their current values instead.
+    /// the client must learn whether it took effect. Its failed conditions lose their current values instead, and a
+    /// transaction its large results.
     pub fn hold(self: Arc<Self>, reply: &mut Reply) -> Result<Reservation, Fault> {
         let read_bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let mut held = Reservation::new(self, Pool::Answers, read_bytes + current_bytes(reply));
-        if read_bytes > 0 && !matches!(reply, Ok(Answer::Applied { .. })) {
+        if let Ok(Answer::Transacted(transacted)) = reply
+            && transacted.has_written
+        {
+            if read_bytes > SMALL_BYTES && held.check().is_err() {
+                transacted.results.clear();
+                held.resize(0);
+            }
+        } else if read_bytes > 0 && !matches!(reply, Ok(Answer::Applied { .. })) {
             held.check()?;
         } else if held.bytes > 0 && held.check().is_err() {
             current_values(reply).for_each(|(_, value)| *value = None);

@@ -85,6 +85,7 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Kv/PutIf", Keyspace),
     method("/mks.v1.Kv/DeleteIf", Keyspace),
     method("/mks.v1.Kv/BatchIf", Keyspace),
+    method("/mks.v1.Kv/Transact", Keyspace),
     method("/mks.v1.Kv/Touch", Keyspace),
     method("/mks.v1.Kv/PutKeepingTtl", Keyspace),
     method("/mks.v1.Kv/Apply", Keyspace),
@@ -140,6 +141,7 @@ pub static METHODS: &[Method] = &[
     change("/mks.v1.Access/RevokeToken", User),
     method("/mks.v1.Access/List", Cluster(Users)),
     change("/mks.v1.Access/Change", Cluster(Users)),
+    method("/mks.v1.Backup/Snapshot", Cluster(Backup)),
     method("/mks.v1.Backup/Pack", Cluster(Backup)),
     method("/mks.v1.Backup/Load", Keyspace),
     // This call changes nothing, but each backup begins with it. So the audit log shows who has taken backups.

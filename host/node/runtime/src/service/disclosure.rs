@@ -9,7 +9,7 @@ use mks_logic::model::id::Key;
 use mks_logic::port::{InspectError, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::request::Request;
 
 /// The size limit of all current values in the response to one batch. It keeps that response below the 4 MiB that gRPC
@@ -47,14 +47,19 @@ impl Disclosure {
             Operation::Batch { items } if items.iter().any(|item| item.condition.is_some()) => {
                 (items.iter().map(|item| shows(&item.key)).collect(), BATCH_VALUE_BYTES_MAX)
             }
+            Operation::Transaction { items } => (items.iter().map(|item| shows(&item.key)).collect(), single_bytes_max),
             single if request.condition.is_some() => ([single.key().is_some_and(shows)].into(), single_bytes_max),
             _ => Default::default(),
         };
         let unreadable = match operation {
             Operation::Batch { items } => (0..items.len()).filter(|at| !may_read(&items[*at].key)).collect(),
+            Operation::Transaction { items } => (0..items.len()).filter(|at| !may_read(&items[*at].key)).collect(),
             single => Vec::from_iter(single.key().filter(|key| !single.reads() && !may_read(key)).map(|_| 0)),
         };
-        let sends_values = matches!(operation, Operation::Put { .. } | Operation::Batch { .. });
+        let sends_values = match operation {
+            Operation::Transaction { items } => items.iter().all(|item| item.kind() != OperationKind::Apply),
+            _ => matches!(operation, Operation::Put { .. } | Operation::Batch { .. }),
+        };
         Self { shown, bytes_max, unreadable, validates_stored: !sends_values }
     }
 
@@ -75,6 +80,14 @@ impl Disclosure {
                 let hidden = parts.filter(|(part, _)| self.unreadable.binary_search(part).is_ok());
                 hidden.for_each(|(_, reply)| self.hide_plugin_output(reply));
             }
+            Ok(Answer::Transacted(transacted)) => {
+                let results = transacted.results.iter_mut().enumerate();
+                results.filter(|(part, _)| self.unreadable.contains(part)).for_each(|(_, result)| result.reply = None);
+            }
+            Err(OpError::Item { position, error }) if self.unreadable.contains(&usize::from(*position)) => {
+                self.hide_plugin_text(error);
+            }
+            Err(OpError::Item { .. }) => {}
             whole => self.hide_plugin_output(whole),
         }
     }
@@ -82,14 +95,23 @@ impl Disclosure {
     fn hide_plugin_output(&self, reply: &mut Reply) {
         match reply {
             Ok(Answer::Applied { reply, .. }) => *reply = None,
-            Err(OpError::Type { error: TypeError::Refused(text) }) => {
+            Ok(_) => {}
+            Err(error) => self.hide_plugin_text(error),
+        }
+    }
+
+    fn hide_plugin_text(&self, error: &mut OpError) {
+        match error {
+            OpError::Type { error: TypeError::Refused(text) } => {
                 *text = format!("refused by the data type: {HIDDEN_REASON}");
             }
-            Err(OpError::Type { error: TypeError::Failed(text) }) => HIDDEN_REASON.clone_into(text),
-            Err(
-                OpError::ValueRefused { reason: text, .. }
-                | OpError::Inspector { error: InspectError::Refused(text) | InspectError::Failed(text) },
-            ) if self.validates_stored => HIDDEN_REASON.clone_into(text),
+            OpError::Type { error: TypeError::Failed(text) } => HIDDEN_REASON.clone_into(text),
+            OpError::ValueRefused { reason: text, .. }
+            | OpError::Inspector { error: InspectError::Refused(text) | InspectError::Failed(text) }
+                if self.validates_stored =>
+            {
+                HIDDEN_REASON.clone_into(text);
+            }
             _ => {}
         }
     }

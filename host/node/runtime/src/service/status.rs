@@ -6,6 +6,7 @@ mod losses;
 mod memory;
 mod nodes;
 mod plugins;
+pub(crate) mod transactions;
 mod refusals;
 mod regions;
 mod quorums;
@@ -61,6 +62,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(disk::warnings(handle));
     warnings.extend(disk::rebuilds::warning(handle));
     warnings.extend(losses::warnings(&state));
+    warnings.extend(transactions::warning(handle, &state));
     warnings.extend(lowered_copies(&state));
     warnings.extend(few_copies(&state));
     warnings.extend(memory::warnings(handle));

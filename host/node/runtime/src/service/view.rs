@@ -71,6 +71,8 @@ pub struct NodeView {
     pub sync: SyncStats,
     /// Keys whose replicas still differ after repeated anti-entropy.
     pub disputed: Vec<Key>,
+    /// The keys of this node that a transaction has held for too long.
+    pub held: Vec<Key>,
     pub scrub: ScrubView,
     /// Partitions that are moving to or from this node.
     pub moves: Vec<Moving>,

@@ -362,7 +362,9 @@ impl FakeEventLoop {
                 latest: Hlc(self.timestamp),
             }),
             Operation::Touch { .. } => Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc::ZERO }),
-            Operation::Watch(_) | Operation::Pack(_) => Err(OpError::NoOwner),
+            Operation::Watch(_) | Operation::Pack(_) | Operation::Transaction { .. } | Operation::Step(_) => {
+                Err(OpError::NoOwner)
+            }
             Operation::Apply { .. } => {
                 self.timestamp += 1;
                 Ok(Answer::Applied {

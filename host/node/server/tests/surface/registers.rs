@@ -56,7 +56,7 @@ impl Registers {
                 self.write(key, Some(value.clone()), request.condition)
             }
             Operation::Delete { key } => self.write(key, None, request.condition),
-            Operation::Touch { .. } => return None,
+            Operation::Touch { .. } | Operation::Transaction { .. } | Operation::Step(_) => return None,
             Operation::Batch { items } => {
                 let write = |item: &Item| self.write(&item.key, item.value.clone(), item.condition);
                 Ok(Answer::Batch { replies: items.iter().map(write).collect() })

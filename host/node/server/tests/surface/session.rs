@@ -90,6 +90,7 @@ fn word(result: &SessionResult) -> (u64, String) {
         session_result::Result::Error(detail) => detail.reason.clone(),
         session_result::Result::NotFound(_) => "absent".into(),
         session_result::Result::Applied(_) => "applied".into(),
+        session_result::Result::Transacted(_) => "committed".into(),
         session_result::Result::Ranged(page) => format!("page of {}", page.items.len()),
         session_result::Result::Viewed(viewed) => format!("viewed {:?}", viewed.answer),
     };

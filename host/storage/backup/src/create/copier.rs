@@ -14,7 +14,7 @@ use crate::object::RecordChecker;
 use crate::system::{blocking, now_ms, random_id};
 use bytes::Bytes;
 use mks_logic::backup::{Run, Step, plan};
-use mks_logic::model::id::{KeyspaceId, PartitionId};
+use mks_logic::model::id::{Epoch, KeyspaceId, PartitionId};
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
 use mks_pacing::TokenBucket;
@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::slice;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// The progress of a backup, and the callback that gets it.
@@ -60,7 +61,9 @@ struct StoredObjects {
 pub(crate) struct PartitionCopier<'a, S> {
     pub(crate) files: &'a Files,
     pub(crate) meter: &'a ProgressMeter,
-    source: &'a S,
+    pub(super) source: &'a S,
+    /// The id of the backup and the epoch of its snapshot, once it has one.
+    pub(super) snapshot: OnceLock<(u128, Epoch)>,
     pub(crate) sizes: ObjectSizes,
     /// Makes each owner compare a partition with the others again before it answers.
     attempt: u64,
@@ -97,6 +100,7 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
             files,
             meter,
             source,
+            snapshot: OnceLock::new(),
             sizes,
             attempt: random_id() as u64,
             without_regions: options.without_regions.clone(),
@@ -157,8 +161,9 @@ impl<'a, S: BackupSource> PartitionCopier<'a, S> {
     }
 
     async fn pack(&self, what: &str, pack: &Pack) -> Result<Option<Packed>> {
-        self.ask(what, || self.source.pack(Pack { without_regions: self.without_regions.clone(), ..pack.clone() }))
-            .await
+        let snapshot = self.snapshot.get().map(|(_, epoch)| *epoch);
+        let pack = Pack { without_regions: self.without_regions.clone(), snapshot, ..pack.clone() };
+        self.ask(what, || self.source.pack(pack.clone())).await
     }
 
     /// Stores one keyspace in one partition. Reuses or patches the runs of `known`. Returns the slice, and whether any

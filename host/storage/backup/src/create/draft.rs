@@ -2,15 +2,16 @@
 
 use super::begin::StartedBackup;
 use super::copier::PartitionCopier;
-use super::source::{BackupSource, CreateOptions, Segment};
+use super::source::{BackupSource, CreateOptions, Segment, SnapshotCall};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
-use crate::format::catalog::{Catalog, Definition, PluginInfo, StoredRole};
+use crate::format::catalog::{Catalog, Definition, PluginInfo, StoredKind, StoredRole};
 use crate::format::layout::Part;
 use crate::format::manifest::{Lacking, Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
 use crate::format::parts::{Checkpoint, KeyspaceSlice};
 use crate::system::now_ms;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use mks_logic::cluster::TRANSACTION_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -256,6 +257,19 @@ impl ManifestDraft {
     /// Whether all keyspaces were read, and the inventory of `copier` has all objects.
     pub(crate) fn is_complete<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> bool {
         self.pending_partitions(copier).is_empty() && self.pending_plugins(copier).is_empty()
+    }
+
+    /// Opens the backup's snapshot, if transactions can write its keyspaces.
+    pub(crate) async fn open_snapshot<S: BackupSource>(
+        &mut self,
+        copier: &PartitionCopier<'_, S>,
+        started: &StartedBackup,
+        call: SnapshotCall,
+    ) {
+        let is_linearizable = |keyspace: &Definition| keyspace.kind == StoredKind::Linearizable;
+        if self.catalog.level >= TRANSACTION_LEVEL && self.catalog.keyspaces.iter().any(is_linearizable) {
+            self.remarks.extend(copier.open_snapshot(started.attempt.id, call).await);
+        }
     }
 
     pub(crate) async fn store_plugins<S: BackupSource>(&mut self, copier: &PartitionCopier<'_, S>) -> Result<()> {

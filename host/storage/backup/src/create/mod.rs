@@ -6,6 +6,7 @@ mod patcher;
 mod copier;
 mod begin;
 mod draft;
+mod snapshot;
 pub(crate) mod segment;
 
 use crate::delete::lease::{DualClockTime, wait_for_deletes};
@@ -20,7 +21,7 @@ use begin::{StartedBackup, exists_error, new_attempt};
 use chunker::ObjectSizes;
 use copier::{PartitionCopier, ProgressMeter};
 use draft::ManifestDraft;
-use source::{BackupSource, CreateOptions, Progress};
+use source::{BackupSource, CreateOptions, Progress, SnapshotCall};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,7 +61,9 @@ impl Repository {
         sizes: ObjectSizes,
     ) -> Result<Created> {
         let (this, meter) = self.for_create(options)?;
-        let created = this.run(&PartitionCopier::new(&this.files, &meter, source, options, sizes), options).await;
+        let copier = PartitionCopier::new(&this.files, &meter, source, options, sizes);
+        let created = copier.renewing_snapshot(this.run(&copier, options)).await;
+        copier.close_snapshot().await;
         created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
     }
 
@@ -85,6 +88,7 @@ impl Repository {
             progress.partitions = draft.partitions();
         });
         self.load_previous_runs(&mut draft, &started, &listing).await?;
+        draft.open_snapshot(copier, &started, SnapshotCall::Begin).await;
         copier.take_inventory().await?;
         draft.store_plugins(copier).await?;
         draft.store_partitions(copier, &started).await?;
@@ -128,7 +132,11 @@ impl Repository {
         listing: &Listing,
     ) -> Result<()> {
         let mut unknown = draft.keyspace_ids();
-        for backup in listing.backups.iter().rev().filter(|backup| backup.cluster == started.attempt.cluster) {
+        // A backup that began after the first segment may have transactions that this one's snapshot leaves out.
+        let is_later = |began_ms| draft.segment.is_some() && began_ms > started.attempt.began_ms;
+        let usable =
+            listing.backups.iter().filter(|it| it.cluster == started.attempt.cluster && !is_later(it.began_ms));
+        for backup in usable.rev().collect::<Vec<_>>() {
             let has = |id: &u32| backup.keyspaces.iter().any(|keyspace| keyspace.id == *id);
             if unknown.iter().any(has)
                 && let Some(manifest) = unless_damaged(self.read_manifest(&backup.name).await)?
@@ -154,6 +162,7 @@ impl Repository {
         for _ in 0..ROUNDS_MAX {
             draft.store_plugins(copier).await?;
             draft.store_partitions(copier, started).await?;
+            copier.check_snapshot().await?;
             let mut manifest = draft.manifest(started, self.key_id().is_some());
             manifest.check(&started.name)?;
             if manifest.needs_pages(copier.sizes.named_max) {

@@ -9,7 +9,7 @@ use super::begin::{StartedBackup, new_attempt};
 use super::chunker::ObjectSizes;
 use super::copier::PartitionCopier;
 use super::draft::ManifestDraft;
-use super::source::{BackupSource, CreateOptions, Progress, Segment};
+use super::source::{BackupSource, CreateOptions, Progress, Segment, SnapshotCall};
 use super::{Created, deleted_error, not_created};
 use crate::error::{Error, ErrorKind, Result};
 use crate::repository::Repository;
@@ -47,7 +47,10 @@ impl Repository {
     ) -> Result<Segmented> {
         let (this, meter) = self.for_create(options)?;
         let copier = PartitionCopier::new(&this.files, &meter, source, options, sizes);
-        let ended = this.run_segment(&copier, options, segment).await;
+        let ended = copier.renewing_snapshot(this.run_segment(&copier, options, segment)).await;
+        if matches!(ended, Ok(Segmented::Created(_) | Segmented::Stored { partitions_left: 0, .. })) {
+            copier.close_snapshot().await;
+        }
         ended.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
     }
 
@@ -78,6 +81,7 @@ impl Repository {
         let started = StartedBackup { attempt, is_resumed: false, ..started };
         copier.meter.update(|progress| progress.name = started.name.clone());
         self.load_previous_runs(&mut draft, &started, &listing).await?;
+        draft.open_snapshot(copier, &started, SnapshotCall::Join).await;
         let mut earlier = draft.finished();
         draft.reopen(&earlier);
         copier.take_inventory().await?;

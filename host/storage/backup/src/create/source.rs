@@ -2,6 +2,7 @@
 
 use crate::format::catalog::Catalog;
 use bytes::Bytes;
+use mks_logic::model::id::Epoch;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
 use std::ops::Range;
@@ -22,9 +23,22 @@ pub enum SourceError {
     Dropped,
 }
 
+/// What a backup does with its snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SnapshotCall {
+    /// Opens one that begins now.
+    Begin,
+    /// Renews the open one, or else opens one.
+    Join,
+    Close,
+}
+
 /// A cluster that can be backed up. Several calls run at a time.
 pub trait BackupSource: Sync {
     fn catalog(&self) -> impl Future<Output = Result<Catalog, SourceError>> + Send;
+
+    /// Opens, renews or closes the snapshot of the backup with this id. Returns its epoch, or zero after closing it.
+    fn snapshot(&self, backup: u128, call: SnapshotCall) -> impl Future<Output = Result<Epoch, SourceError>> + Send;
 
     /// Returns the digests, or a page of the records, of one keyspace in one partition.
     fn pack(&self, pack: Pack) -> impl Future<Output = Result<Packed, SourceError>> + Send;

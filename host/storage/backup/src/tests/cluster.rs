@@ -3,7 +3,7 @@
 use crate::create::chunker::ObjectSizes;
 use crate::error::Result;
 use crate::{BackupSource, Catalog, CreateOptions, Created, Definition, Manifest, PluginInfo, Repository, SourceError};
-use crate::{StoredDurability, StoredKind, StoredRole};
+use crate::{SnapshotCall, StoredDurability, StoredKind, StoredRole};
 use bytes::Bytes;
 use mks_logic::backup::record_digest;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, Place};
@@ -34,6 +34,9 @@ pub(super) struct State {
     pub(super) records: BTreeMap<Bytes, Bytes>,
     pub(super) clock: u64,
     pub(super) attempts: BTreeSet<u64>,
+    pub(super) snapshot_calls: Vec<SnapshotCall>,
+    /// The open snapshots, by the id of their backup.
+    pub(super) snapshots: BTreeMap<u128, Epoch>,
     pub(super) asked: Vec<Pack>,
     pub(super) plugins_read: u32,
     hook: Option<Hook>,
@@ -178,6 +181,16 @@ pub(super) async fn records_of(repository: &Repository, manifest: &Manifest) -> 
 impl BackupSource for Cluster {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         Ok(self.state().catalog.clone())
+    }
+
+    async fn snapshot(&self, backup: u128, call: SnapshotCall) -> Result<Epoch, SourceError> {
+        let mut state = self.state();
+        state.snapshot_calls.push(call);
+        let new = Epoch(state.snapshot_calls.len() as u64);
+        if call != SnapshotCall::Join {
+            state.snapshots.remove(&backup);
+        }
+        Ok(if call == SnapshotCall::Close { Epoch(0) } else { *state.snapshots.entry(backup).or_insert(new) })
     }
 
     async fn pack(&self, pack: Pack) -> Result<Packed, SourceError> {

@@ -61,6 +61,10 @@ impl Node {
         if request.operation.is_long_poll() {
             return self.check_capacity(1).and_then(|()| self.start_granted(step, client, request));
         }
+        // The requests that have filled this node may wait for just this step.
+        if request.operation.settles() {
+            return self.start_granted(step, client, request);
+        }
         let demand = Demand::of(&request, self.operations_of(&request), self.puts_read(&request), &self.view.limits);
         let is_admitted = matches!(waiter, Waiter::Peer { .. }) || request.part == CallPart::Continues;
         let has_grant = if is_admitted {
@@ -87,7 +91,7 @@ impl Node {
 
     /// How many operations a request runs at once. An item of a batch takes two if it reads its key before it writes.
     pub(super) fn operations_of(&self, request: &Request) -> usize {
-        let Operation::Batch { items } = &request.operation else { return 1 };
+        let Operation::Batch { items } = &request.operation else { return request.operation.count() };
         items.len() + items.iter().filter(|item| request.retried || self.is_crdt(&item.key)).count()
     }
 

@@ -21,6 +21,8 @@ impl Node {
             Operation::Apply { .. } | Operation::Touch { .. } => true,
             Operation::Put { .. } => request.keeps_ttl,
             Operation::Delete { .. } | Operation::PutState { .. } | Operation::Batch { .. } => false,
+            // Each step is checked as a linearizable request.
+            Operation::Transaction { .. } | Operation::Step(_) => false,
             // A watcher gets a reset, and a backup leaves out the whole keyspace.
             Operation::Watch(_) | Operation::Pack(_) => false,
         };

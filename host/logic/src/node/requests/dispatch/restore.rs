@@ -12,7 +12,8 @@ impl Node {
     pub(crate) fn check_restore(&self, request: &Request) -> Result<(), OpError> {
         let restores = &self.view.state.backups.restores;
         let needs_closed = request.origin == Origin::Restore;
-        if restores.is_empty() && !needs_closed {
+        // The restore's own writes wait for the intents that are left.
+        if restores.is_empty() && !needs_closed || request.operation.settles() {
             return Ok(());
         }
         let mut unfit = None;

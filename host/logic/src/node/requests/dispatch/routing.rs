@@ -25,8 +25,8 @@ impl Node {
             (Target::Span(span), Operation::List(_)) => Ok(self.route_read(request, span.place(), is_forwarded)),
             (Target::Span(span), _) if is_forwarded || self.owns(request, span.place()) => Ok(Route::Local),
             (Target::Span(span), _) => Ok(Route::Forward(span.place())),
-            // A batch as a whole is never forwarded. This node splits it, and then routes each item on its own.
-            (Target::Items(_), _) => Ok(Route::Local),
+            // These are never forwarded as a whole. This node splits them, and then routes each item on its own.
+            (Target::Items(_) | Target::Transaction(_), _) => Ok(Route::Local),
         }
     }
 

@@ -20,12 +20,13 @@ use crate::protocol::job::{Job, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::transaction::ItemAction;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A put or a batch that waits for validators.
+/// A put, a batch or a transaction that waits for validators.
 #[derive(Debug)]
 pub(crate) struct ValidationOp {
     request: Request,
@@ -45,14 +46,20 @@ impl ValidationOp {
     }
 }
 
-/// The keys and values that an operation puts, with their indexes in a batch.
+/// The keys and values that an operation puts, with the positions of their items.
 fn puts(operation: &Operation) -> impl Iterator<Item = (u32, &Key, &Bytes)> {
     let (single, items) = match operation {
         Operation::Put { key, value } => (Some((0, key, value)), &[][..]),
         Operation::Batch { items } => (None, &items[..]),
         _ => (None, &[][..]),
     };
-    single.into_iter().chain((0..).zip(items).filter_map(|(at, item)| Some((at, &item.key, item.value.as_ref()?))))
+    let of_batch = (0..).zip(items).filter_map(|(at, item)| Some((at, &item.key, item.value.as_ref()?)));
+    let items = if let Operation::Transaction { items } = operation { &items[..] } else { &[] };
+    let of_transaction = (0..).zip(items).filter_map(|(at, item)| match &item.action {
+        ItemAction::Put(value) => Some((at, &item.key, value)),
+        _ => None,
+    });
+    single.into_iter().chain(of_batch).chain(of_transaction)
 }
 
 /// The validator that must accept the values of puts in a keyspace, unless that has a data type.
@@ -161,6 +168,13 @@ impl Node {
                 self.start_batch(step, (waiter, deadline), &request, items, verdicts);
                 Ok(())
             }
+            Operation::Transaction { .. } => {
+                if let Some((at, error)) = verdicts.into_iter().find_map(|(at, verdict)| Some((at, verdict.err()?))) {
+                    return Err(with_retry(error, request.retried).of_item(at as usize));
+                }
+                self.start_transaction(step, (waiter, deadline), request);
+                Ok(())
+            }
             _ => match verdicts.remove(&0).transpose() {
                 Ok(validator) => {
                     let request = Request { validated_by: validator.map(Box::new), ..request };
@@ -190,9 +204,11 @@ impl Node {
             return Ok(());
         }
         let retried = request.retried || self.attempts.last(id).may_have_written();
-        Err(match error {
-            OpError::ValueRefused { reason, .. } => OpError::ValueRefused { reason, retried },
-            other => other,
-        })
+        Err(with_retry(error, retried))
     }
+}
+
+/// Notes in a validator's refusal whether an earlier attempt may have passed.
+fn with_retry(error: OpError, retried: bool) -> OpError {
+    if let OpError::ValueRefused { reason, .. } = error { OpError::ValueRefused { reason, retried } } else { error }
 }

@@ -16,7 +16,7 @@ const ANY_AGE_MS: u64 = 1;
 
 impl Node {
     /// Prepares a write that comes directly from a client. Nodes repeat it by themselves, so it needs an id.
-    pub(super) fn identify_write(&mut self, step: &Step<'_>, waiter: Waiter, request: &mut Request) {
+    pub(crate) fn identify_write(&mut self, step: &Step<'_>, waiter: Waiter, request: &mut Request) {
         if request.request_id.is_none() {
             let random = [(); 2].map(|()| u128::from(self.serial.random_below(u64::MAX)));
             request.request_id = Some(uuid_v7(self.view.cluster_time(step.now).unix_ms(), random[0] << 64 | random[1]));

@@ -2,19 +2,23 @@
 //!
 //! An owner may store a proposal that a later round drops, and whose client is told that its condition has failed. So a
 //! linearizable read checks each record above the GC watermark, and its answer replaces a record that differs.
+//! It also replaces each record on which transactions keep something, so no backup has an intent.
 
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
-use crate::model::record::Record;
+use crate::model::record::{FORMAT_HOLDS, Record};
 use crate::model::time::MonoUs;
+use crate::model::trail::Trail;
 use crate::model::version::Version;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::job::Sight;
 use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::pack::{Pack, Packed};
 use crate::protocol::request::Request;
 use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -51,7 +55,10 @@ impl Node {
             return VecDeque::new();
         }
         let confirmed = state.watermark(span.partition).epoch;
-        let is_recent = |at: &usize| version_of(&page.records[*at].1).is_some_and(|version| version.epoch > confirmed);
+        let is_recent = |at: &usize| {
+            version_of(&page.records[*at].1)
+                .is_some_and(|version| version.epoch > confirmed || !version.holds().is_empty())
+        };
         (0..page.records.len()).filter(is_recent).collect()
     }
 
@@ -64,6 +71,10 @@ impl Node {
             let mut page = core::mem::take(page);
             if let Some(first) = unread.front() {
                 page.rest = page.records.drain(*first..).next().map(|(key, _)| key);
+            }
+            // Without a majority, no read could replace these.
+            for (_, record) in page.records.iter_mut().filter(|(_, record)| record.first() == Some(&FORMAT_HOLDS)) {
+                *record = stand_in(version_of(record));
             }
             page.records.retain(|(_, record)| !record.is_empty());
             return self.answer_pack(step, tag, page);
@@ -80,6 +91,12 @@ impl Node {
         }
     }
 
+    /// What the reads for the backup's request `tag` see of transactions.
+    pub(crate) fn sight_of_pack(&self, tag: Tag) -> Sight {
+        let Some(Op { kind: OpKind::Pack(op), .. }) = self.ops.get(&tag) else { return Sight::Latest };
+        op.pack.snapshot.map_or(Sight::Latest, Sight::Snapshot)
+    }
+
     /// Handles the answer to the linearizable read for one record of a page.
     pub(crate) fn on_record_confirmed(&mut self, step: &mut Step<'_>, tag: Tag, record: usize, reply: Reply) {
         let now_ms = self.view.time_passed(step.now).unix_ms();
@@ -88,8 +105,9 @@ impl Node {
         let Some(Confirming { page, running, .. }) = &mut op.confirming else { return impossible() };
         let (chosen, stored) = (versions.pop(), &mut page.records[record].1);
         let packed = version_of(stored).filter(|version| !version.is_absent(now_ms));
-        if packed.as_ref().map(Version::revision) != chosen.as_ref().map(Version::revision) {
-            *stored = chosen.map(|version| Record::of(version).encode()).unwrap_or_default();
+        let differs = packed.as_ref().map(Version::revision) != chosen.as_ref().map(Version::revision);
+        if differs || stored.first() == Some(&FORMAT_HOLDS) {
+            *stored = stand_in(chosen);
         }
         *running -= 1;
         if *running == 0 {
@@ -97,6 +115,16 @@ impl Node {
             self.ops.hedges.insert((step.now.mono_us, tag));
         }
     }
+}
+
+/// The record that a backup gets in place of the stored one. It has a timestamp that is no ballot, so that no later
+/// backup takes it for what the owners store.
+fn stand_in(version: Option<Version>) -> Bytes {
+    let encode = |version: Version| {
+        let trail = version.revision().map(|revision| Arc::new(Trail::of_revision(revision)));
+        Record::of(Version { written: version.written.next(), trail, ..version }).encode()
+    };
+    version.map(encode).unwrap_or_default()
 }
 
 fn version_of(record: &Bytes) -> Option<Version> {

@@ -175,6 +175,7 @@ impl Hints {
         let Some(kept) = queue.sent.remove(&tag) else { return true };
         match outcome {
             WriteOutcome::Stored
+            | WriteOutcome::StoredUnseen
             | WriteOutcome::StoredAfter(_)
             | WriteOutcome::Overruled
             | WriteOutcome::DotAllocated { .. }

@@ -16,6 +16,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Action, Command, Decided};
 use crate::protocol::message::Tag;
+use crate::protocol::transaction::Stepped;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -27,7 +28,7 @@ impl Proposer {
     /// Replies to the requests of a round that has succeeded, and starts the key's next round.
     pub(super) fn end_round(
         &mut self,
-        cx: &NodeContext<'_>,
+        cx: &mut NodeContext<'_>,
         neighbors: &mut ProposerNeighbors<'_>,
         round: Round,
         results: Vec<Decided>,
@@ -45,7 +46,9 @@ impl Proposer {
             let kept_ms = if round.offer.is_some() { kept_ms.min(KEPT_AFTER_OFFER_MS) } else { kept_ms };
             self.promises.insert(&round.key, promise, cx.now.mono_us, kept_ms * 1_000);
         }
-        for (tag, result) in round.requests.iter().zip(results) {
+        self.note_blocked(cx, neighbors, &round.key, (&round.requests, &results));
+        let served = round.requests.iter().zip(results).filter(|(_, result)| !matches!(result, Decided::Blocked(_)));
+        for (tag, result) in served {
             if let Some(command) = Self::command(neighbors.ops, *tag) {
                 let reply = Self::reply_of(cx.view, neighbors.ops, &round, command, result, latest.unwrap_or_default());
                 neighbors.actions.push(match reply {
@@ -108,6 +111,8 @@ impl Proposer {
                 Err(busy.unwrap_or(error.into()).after(unknown))
             }
             Decided::Forgotten => Err(OpError::Forgotten),
+            Decided::Blocked(_) => Err(OpError::Locked),
+            Decided::Stepped(outcome) => Ok(Answer::Stepped(Box::new(Stepped { outcome: *outcome, ballot: latest }))),
         }
     }
 
@@ -115,7 +120,7 @@ impl Proposer {
     pub(super) fn round_lost(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
         let Some(round) = self.running.remove(&tag) else { return impossible() };
         for tag in round.requests {
-            let writes = Self::command(neighbors.ops, tag).is_some_and(|command| command.action != Action::Read);
+            let writes = Self::command(neighbors.ops, tag).is_some_and(Command::writes);
             neighbors.actions.push(RoundAction::Finish { tag, reply: Err(round.votes.lost(writes)) });
         }
         neighbors.actions.push(RoundAction::Start { key: round.key, above: round.outbid.max(round.ballot) });
@@ -135,12 +140,15 @@ impl Proposer {
     }
 
     /// Handles the deadline of a request that waits for a round. Abandons the round if it has no requests left.
-    pub(crate) fn on_deadline(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
+    pub(crate) fn on_deadline(&self, cx: &NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Queued(queued), .. }) = neighbors.ops.get(&tag) else { return impossible() };
-        let writes = queued.command.action != Action::Read;
-        let round = self.queues.get(&queued.key).map(|queue| queue.round);
-        let round = round.unwrap_or_default();
-        let error = self.running.get(&round).map_or(OpError::NoOwner, |round| round.votes.timed_out(writes));
+        let (round, is_idle) =
+            self.queues.get(&queued.key).map(|queue| (queue.round, queue.is_idle)).unwrap_or_default();
+        let error = match self.running.get(&round) {
+            Some(round) => round.votes.timed_out(queued.command.writes()),
+            None if is_idle => Self::locked(cx, queued),
+            None => OpError::NoOwner,
+        };
         neighbors.actions.push(RoundAction::Finish { tag, reply: Err(error) });
         neighbors.actions.push(RoundAction::RetryIfIdle(round));
     }

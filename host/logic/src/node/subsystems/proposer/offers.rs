@@ -9,7 +9,7 @@ use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::ranking::Work;
-use crate::protocol::job::Action;
+use crate::protocol::job::Command;
 use crate::protocol::message::{OfferBase, Tag};
 use alloc::boxed::Box;
 
@@ -32,7 +32,7 @@ impl Proposer {
         // With a slow owner or a bound to raise, an offer would wait in turn for fsyncs that a prepare runs together.
         replicas.owners.iter().all(is_fast)
             && neighbors.acceptor.bound_covers(round.ballot)
-            && commands.any(|command| command.action != Action::Read)
+            && commands.any(Command::writes)
     }
 
     /// Asks only this node for its promise and its version.

@@ -43,7 +43,7 @@ pub(super) struct PromiseCache {
 }
 
 fn bytes_of(key: &Key, promise: &CachedPromise) -> usize {
-    let version = |base: &Version| base.value_bytes() + base.trail.as_ref().map_or(0, |trail| trail.bytes());
+    let version = |base: &Version| base.bytes() + base.trail.as_ref().map_or(0, |trail| trail.bytes());
     OVERHEAD_BYTES + key.partition_key.len() + key.sort_key.len() + promise.base.as_ref().map_or(0, version)
 }
 

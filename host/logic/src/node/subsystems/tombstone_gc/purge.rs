@@ -48,7 +48,8 @@ impl TombstoneGc {
         };
         let scans_all = !self.purged.get(&partition).is_some_and(is_indexed);
         let rules = cx.view.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();
-        self.purge(cx, Purge { partition, watermark, horizon, rules, scans_all, after: Bytes::new() });
+        let snapshots = cx.view.state.open_snapshots();
+        self.purge(cx, Purge { partition, watermark, horizon, rules, snapshots, scans_all, after: Bytes::new() });
     }
 
     fn purge(&mut self, cx: &mut NodeContext<'_>, purge: Purge) {

@@ -55,7 +55,7 @@ impl PluginPool {
     pub(super) fn submit(&self, parts: &DiskParts, job: Job) -> Option<Done> {
         let (keyspace, plugin, input_bytes, until) = match &job {
             Job::Plugin(read) => (read.key.keyspace, read.plugin, read.input.bytes(), read.until),
-            Job::Decide(round) => (round.key.keyspace, round.plugin, draft_bytes(&round.draft), round.until),
+            Job::Decide(round) => (round.draft.key.keyspace, round.plugin, draft_bytes(&round.draft), round.until),
             _ => unreachable!("`Job::queue` gives no other job to the plugin threads"),
         };
         let now = Instant::now();
@@ -132,9 +132,9 @@ impl PluginPool {
 fn draft_bytes(draft: &Draft) -> usize {
     let inputs = draft.commands.iter().map(|command| match &command.action {
         Action::Put(input) | Action::Apply(input) | Action::PutDocument(input) | Action::PutState(input) => input.len(),
-        Action::Read | Action::Delete | Action::Touch => 0,
+        Action::Read | Action::Check | Action::Delete | Action::Touch => 0,
     });
-    inputs.chain(draft.base.as_ref().map(Version::value_bytes)).sum()
+    inputs.chain(draft.base.as_ref().map(Version::bytes)).sum()
 }
 
 /// Runs a job and reports its result. Calls that would start after `until` are refused as busy.

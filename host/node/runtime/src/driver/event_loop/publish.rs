@@ -3,6 +3,7 @@
 use super::EventLoop;
 use crate::observe::trace::Steps;
 use crate::service::status;
+use crate::service::status::transactions::STUCK_AFTER_US;
 use crate::service::view::{NodeView, PeerView, ScrubView};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Input;
@@ -86,6 +87,7 @@ impl EventLoop {
             overload,
             yielded_percent: 100 - node.background_percent(),
             sync: node.sync_stats(),
+            held: now.mono_us.checked_sub(STUCK_AFTER_US).map(|us| node.keys_held_since(us)).unwrap_or_default(),
             disputed: node.disputed_keys(now.mono_us),
             scrub: ScrubView {
                 stats: node.scrub_stats(),

@@ -216,6 +216,7 @@ fn claim_from_wire(tag: Tag, claim: &wire::Claim) -> Result<Message, Malformed> 
 fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
     match outcome {
         WriteOutcome::Stored
+        | WriteOutcome::StoredUnseen
         | WriteOutcome::StoredAfter(_)
         | WriteOutcome::Overruled
         | WriteOutcome::DotAllocated { .. }

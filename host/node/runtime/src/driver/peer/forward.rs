@@ -2,6 +2,7 @@
 //! so a client gets the same reply through any node.
 
 mod errors;
+mod steps;
 
 use super::span::{span_from_wire, span_to_wire};
 use bytes::Bytes;
@@ -45,9 +46,10 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
         Operation::Touch { key } => WireOperation::Touch(wire_key_of(key)),
-        // A batch request should never be forwarded whole, because its items are forwarded one by one. If it happens,
-        // encode an empty request, which the receiving node rejects.
-        Operation::Batch { .. } => return Bytes::new(),
+        // These should never be forwarded whole, because their items are forwarded one by one. If it happens, encode
+        // an empty request, which the receiving node rejects.
+        Operation::Batch { .. } | Operation::Transaction { .. } => return Bytes::new(),
+        Operation::Step(step) => WireOperation::Step(steps::wire_step(step)),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, query } => WireOperation::View(typed(key, query)),
         Operation::PutState { key, state } => WireOperation::PutState(typed(key, state)),
@@ -119,6 +121,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, query: wire.text },
             WireOperation::PutState(wire) => Operation::PutState { key: key(wire.key)?, state: wire.text },
+            WireOperation::Step(wire) => Operation::Step(Box::new(steps::step(wire)?)),
             WireOperation::Pack(wire) => {
                 Operation::Pack(Box::new(pack::request(wire).ok_or_else(|| malformed("no such partition"))?))
             }
@@ -263,8 +266,10 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             replayed_bytes: polled.replayed_bytes,
         }),
         Ok(Answer::Packed(packed)) => WireReply::Packed(pack::answer_message(packed.as_ref().clone())),
-        // This case should not occur: batches are split before forwarding, so no forwarded request is a batch.
-        Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
+        Ok(Answer::Stepped(stepped)) => WireReply::Stepped(steps::wire_stepped(stepped)),
+        Ok(Answer::Waiting) => WireReply::Waiting(true),
+        // This case should not occur: batches and transactions are split before forwarding.
+        Ok(Answer::Batch { .. } | Answer::Transacted(_)) => return ForwardedReply::default(),
         Err(error) => {
             let of_resolver = matches!(error, OpError::NoVerdict { .. });
             WireReply::Error(ForwardedError { error: Some(wire_error(error)), of_resolver })
@@ -318,6 +323,8 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
         WireReply::Packed(wire) => {
             Ok(Ok(Answer::Packed(Box::new(pack::answer(wire).ok_or_else(|| malformed("no such bucket"))?))))
         }
+        WireReply::Stepped(wire) => Ok(Ok(Answer::Stepped(Box::new(steps::stepped(wire)?)))),
+        WireReply::Waiting(_) => Ok(Ok(Answer::Waiting)),
         WireReply::Error(wire) => {
             Ok(Err(match wire.error.ok_or_else(|| malformed("no error, or one that is newer than this node"))? {
                 WireError::TypeFailed(key) if wire.of_resolver => OpError::NoVerdict { key, is_quarantined: false },

@@ -75,6 +75,7 @@ pub(super) fn message_bytes(message: &Message) -> usize {
             reply.iter().chain(answer).map(Bytes::len).sum()
         }
         // A page of a backup is never refused as oversized, because its record may fill a whole frame.
+        Message::Forwarded { reply: Ok(stepped @ Answer::Stepped(_)), .. } => stepped.read_bytes(),
         Message::Forwarded { reply: Ok(Answer::Packed(page)), .. } => {
             page.records.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>().min(VALUE_BYTES_MAX)
         }

@@ -97,9 +97,12 @@ impl Outcome {
             Ok(Answer::Found { versions, .. }) if versions.is_empty() => Self::NotFound,
             Ok(Answer::Viewed { answer: None, .. }) => Self::NotFound,
             Ok(_) => Self::Ok,
+            Err(OpError::Item { error, .. }) => Self::of(&Err(OpError::clone(error))),
             Err(OpError::Invalid(_) | OpError::UnknownKeyspace(_) | OpError::ContextNeeded) => Self::Invalid,
             Err(OpError::TooLarge { .. }) => Self::TooLarge,
-            Err(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) }) => Self::Busy,
+            Err(OpError::Busy { .. } | OpError::Locked | OpError::Inspector { error: InspectError::NoSpace(_) }) => {
+                Self::Busy
+            }
             Err(
                 OpError::Timeout { .. }
                 | OpError::EarlierAttempt { .. }
@@ -107,7 +110,7 @@ impl Outcome {
                 | OpError::Forgotten
                 | OpError::Overtaken,
             ) => Self::Timeout,
-            Err(OpError::ConditionFailed { .. }) => Self::ConditionFailed,
+            Err(OpError::ConditionFailed { .. } | OpError::ConditionFailedBefore) => Self::ConditionFailed,
             Err(OpError::QuorumLost { .. } | OpError::NotPacked(_)) => Self::QuorumLost,
             Err(
                 OpError::Forming { .. }

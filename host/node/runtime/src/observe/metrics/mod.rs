@@ -244,7 +244,7 @@ impl Metrics {
         self.malformed[Surface::Peer as usize].inc_by(now.invalid_messages - before.invalid_messages);
         self.forks.inc_by(now.forks - before.forks);
         add_deltas(&self.gossip_rejected, before.gossip_dropped, now.gossip_dropped);
-        self.paxos.add(before.paxos, now.paxos);
+        self.paxos.add(&before, &now);
         self.repair.add(before, now);
     }
 

@@ -7,6 +7,7 @@ mod filter;
 mod list;
 mod delete_range;
 mod watch;
+mod transaction;
 
 use crate::security::{Action, Caller, Permit};
 use crate::service::handle::Handle;
@@ -360,9 +361,11 @@ impl<'a> Checker<'a> {
             Some(session_operation::Operation::ApplyKeepingTtl(request)) => self.apply_keeping_ttl(request),
             Some(session_operation::Operation::Touch(request)) => self.touch(request),
             Some(session_operation::Operation::PutKeepingTtl(request)) => self.put_keeping_ttl(request),
+            Some(session_operation::Operation::Transact(request)) => self.transact(request),
             None => Err(Fault::invalid(
                 "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if, batch_if, \
-                 apply_and_view, apply_if, apply_keeping_ttl, touch or put_keeping_ttl; it may be newer than this node",
+                 apply_and_view, apply_if, apply_keeping_ttl, touch, put_keeping_ttl or transact; it may be newer \
+                 than this node",
             )
             .with_cause(v1::ErrorCause::UnknownCall)),
         }

@@ -16,11 +16,13 @@ use bytes::Bytes;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
 use mks_format::version::{revision_number, version_message};
+use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::transaction::ItemResult;
 use mks_proto::v1::{
-    ApplyResponse, BatchResponse, BatchResult, GetResponse, GetResult, SessionResult, ViewResponse, WriteResponse,
-    batch_result, get_result, session_result,
+    ApplyResponse, BatchResponse, BatchResult, GetResponse, GetResult, SessionResult, TransactResponse, TransactResult,
+    ViewResponse, WriteResponse, batch_result, get_result, session_result,
 };
 
 fn answer_of(handle: &Handle, reply: Reply) -> Result<Answer, Fault> {
@@ -101,6 +103,27 @@ pub fn batch(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Batc
     }
 }
 
+/// Builds the response to a transaction that has committed.
+///
+/// # Errors
+/// Passes on the error of the transaction.
+pub fn transacted(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<TransactResponse, Fault> {
+    let session = signer.sign_session(&reply);
+    let Answer::Transacted(transacted) = answer_of(handle, reply)? else { return Err(Fault::wrong_answer()) };
+    let result = |(ItemResult { revision, value, reply, answer, expires_ms }, Hlc(written))| TransactResult {
+        revision: revision_number(revision),
+        value,
+        reply,
+        answer,
+        expires_ms,
+        written,
+    };
+    Ok(TransactResponse {
+        results: transacted.results.into_iter().zip(transacted.ballots).map(result).collect(),
+        session,
+    })
+}
+
 /// Converts the result of a CRDT operation to its gRPC response.
 ///
 /// # Errors
@@ -173,7 +196,12 @@ pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Rep
             Result::Ranged(list::response(found, count, rest.as_ref(), signer))
         }
         Ok(Answer::Batch { replies }) => Result::Batch(batch_response(handle, replies, signer, session)),
-        Ok(Answer::Polled(_) | Answer::Packed(_)) => Result::Error(Fault::wrong_answer().into()),
+        Ok(Answer::Transacted(_)) => {
+            transacted(handle, reply, signer).map_or_else(|fault| Result::Error(fault.into()), Result::Transacted)
+        }
+        Ok(Answer::Polled(_) | Answer::Packed(_) | Answer::Stepped(_) | Answer::Waiting) => {
+            Result::Error(Fault::wrong_answer().into())
+        }
         Err(error) => Result::Error(request_fault(handle, error).into()),
     };
     SessionResult { id, result: Some(result), ..SessionResult::default() }

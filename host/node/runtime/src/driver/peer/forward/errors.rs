@@ -43,6 +43,10 @@ pub(super) fn wire_error(error: &OpError) -> WireError {
             let versions = current.as_deref().map(wire_version).into_iter().collect();
             WireError::ConditionFailed(ForwardedFound { versions, ..ForwardedFound::default() })
         }
+        OpError::Locked => WireError::Locked(true),
+        // Only the coordinator of a transaction makes these, and it is the first node.
+        OpError::Item { error, .. } => wire_error(error),
+        OpError::ConditionFailedBefore => WireError::Invalid(error.to_string()),
         OpError::Forgotten => WireError::Forgotten(true),
         OpError::Overtaken => WireError::Forgotten(false),
         OpError::ClientClock { now_ms } => WireError::ClientClock(*now_ms),
@@ -118,6 +122,7 @@ pub(super) fn error(wire: WireError) -> Result<OpError, Malformed> {
         WireError::ConditionFailed(mut found) => {
             OpError::ConditionFailed { current: found.versions.pop().map(version).map(Box::new) }
         }
+        WireError::Locked(_) => OpError::Locked,
         WireError::Forgotten(true) => OpError::Forgotten,
         WireError::Forgotten(false) => OpError::Overtaken,
         WireError::ClientClock(now_ms) => OpError::ClientClock { now_ms },
