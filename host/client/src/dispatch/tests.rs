@@ -74,6 +74,14 @@ fn failover_and_error_classes_match_the_table_in_the_docs() {
     assert!(reasons > 30, "the table was not found");
 }
 
+#[test]
+fn an_unknown_reason_is_a_final_refusal_and_a_missing_one_leaves_the_outcome_open() {
+    for (reason, may_have_happened) in [("OF_A_LATER_RELEASE", false), ("", true)] {
+        let error = Error::from(ErrorDetail { reason: reason.into(), ..ErrorDetail::default() });
+        assert_eq!((error.may_have_happened(), error.is_transient()), (may_have_happened, false), "{reason}");
+    }
+}
+
 #[tokio::test]
 async fn a_request_fails_over_from_a_node_without_a_leader() {
     let addresses = vec![node().await, node().await];
