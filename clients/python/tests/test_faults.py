@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster import eventually
-from mks_client import AsyncClient, Change, Client, Live, Reset, errors
+from mks_client import AsyncClient, Change, Client, Live, Put, Reset, errors
 
 # A short attempt makes the client leave a paused node soon, and the long timeout outlasts a busy machine.
 TIMEOUTS = {"timeout": 120, "attempt_timeout": 1.5}
@@ -62,6 +62,14 @@ def test_an_outage_says_how_far_a_write_got_and_ends_a_lock(faulty):
                 client.keyspace("default").options(timeout=10).put("k", "v")
             assert failed.value.may_have_happened and failed.value.request_id.version == 7
             assert lock.wait_lost(60)
+
+
+def test_a_failed_item_of_a_batch_has_its_request_id(faulty):
+    first, *others = faulty.nodes
+    with Client(first.address, keyspace=faulty.keyspace(), route=False, timeout=10, attempt_timeout=3) as client:
+        with others[0].paused():
+            [failed] = client.options(w=3).batch([Put("k", "v")])
+        assert isinstance(failed, errors.Error) and failed.may_have_happened and failed.request_id.version == 7
 
 
 class Load:
