@@ -20,7 +20,7 @@ from mks_client._failures import error_of
 
 def failure(reason, message=""):
     facts = {"request_id": b"", "quorum": (0, 0, 0), "clock_ms": 0, "current": None, "value_omitted": False}
-    return error_of(_core.Failure("refused", reason, message, facts | {"may_have_happened": True}))
+    return error_of(_core.Failure("refused", reason, message, facts | {"may_have_happened": False, "is_write": True}))
 
 
 def test_each_reason_of_the_manual_has_its_class():

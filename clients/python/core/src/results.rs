@@ -169,6 +169,7 @@ impl Request {
         };
         let detail = detail.cloned().unwrap_or_default();
         let fields = PyDict::new(py);
+        fields.set_item("is_write", self.is_write)?;
         fields.set_item("may_have_happened", self.is_write && error.may_have_happened())?;
         fields.set_item("request_id", &error.request_id().unwrap_or(&self.id)[..])?;
         fields.set_item("quorum", (detail.acks, detail.needed, detail.owners))?;

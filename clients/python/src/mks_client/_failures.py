@@ -33,7 +33,8 @@ def error_of(failure: _core.Failure) -> errors.Error:
         error = errors.class_of(reason)(message)
         error.reason = reason
     error.acks, error.needed, error.owners = facts["quorum"]
-    error.may_have_happened = facts["may_have_happened"]
+    # A reason that this release does not know promises nothing.
+    error.may_have_happened = facts["may_have_happened"] or (facts["is_write"] and type(error) is errors.Error)
     error.request_id = UUID(bytes=facts["request_id"]) if facts["request_id"] else None
     if isinstance(error, errors.ClientClock):
         error.clock_ms = facts["clock_ms"]
