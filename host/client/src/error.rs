@@ -177,6 +177,12 @@ impl Error {
         self.detail()?.current.as_ref()
     }
 
+    /// For a transaction: the position of the item that was refused, from 0 on.
+    #[must_use]
+    pub fn item(&self) -> Option<usize> {
+        usize::try_from(self.detail()?.item?).ok()
+    }
+
     /// The error that a node returned. If several nodes returned one, this is the first. `None` if no node answered.
     #[must_use]
     pub fn detail(&self) -> Option<&ErrorDetail> {

@@ -5,6 +5,8 @@ mod call;
 mod many;
 mod counter;
 pub(crate) mod update;
+mod transact;
+pub(crate) mod transaction;
 
 use crate::choice::Needs;
 use crate::client::Client;

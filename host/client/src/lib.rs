@@ -59,6 +59,8 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! [`Client::transact`] and [`Client::transaction`] change several keys of such keyspaces atomically.
 
 // Bottom up: each module imports only modules above it, and a test checks that.
 mod message;
@@ -84,10 +86,12 @@ pub use client::Client;
 pub use dispatch::Retry;
 pub use error::{Attempt, Change, Error};
 pub use keyspaces::data_type::DataShape;
+pub use kv::transaction::{Transaction, TransactionSteps};
 pub use kv::update::Update;
 pub use lock::{LOCK_TTL_MIN, Lock, LockLost, LockWatch};
 pub use message::durability::{Durability, durability};
 pub use message::duration::duration;
+pub use message::item::{apply_item, check_item, delete_item, get_item, put_item};
 pub use message::request::{
     Siblings, delete_if_request, delete_request, get_request, if_absent, if_present, if_revision, key, put_if_request,
     put_request, touch_request,

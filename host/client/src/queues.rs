@@ -3,7 +3,7 @@
 mod fairness;
 
 use crate::error::{Error, refusal};
-use crate::transport::routes::keyspace_of;
+use crate::transport::routes::name_of;
 use fairness::UpdatePauses;
 use mks_proto::v1::Key;
 use parking_lot::Mutex;
@@ -22,8 +22,8 @@ const WRITES_MAX: usize = 120;
 #[derive(Debug)]
 pub(crate) struct Queues {
     writes: Arc<Windows>,
-    /// The updates that have lost their first attempt. Only one wins each round, so N of them would need N * N / 2
-    /// attempts if all tried again at once.
+    /// The updates and transactions that have lost their first attempt. Only one wins each round, so N of them would
+    /// need N * N / 2 attempts if all tried again at once.
     losers: Arc<Windows>,
     /// The lookups of a keyspace's data type. The first one serves the others.
     lookups: Arc<Windows>,
@@ -39,10 +39,6 @@ impl Default for Queues {
             update_pauses: UpdatePauses::default(),
         }
     }
-}
-
-fn name_of(key: &Key) -> impl Hash + Ord {
-    (keyspace_of(key), &key.partition_key, &key.sort_key)
 }
 
 impl Queues {

@@ -14,7 +14,9 @@ use crate::transport::routes::{KeyspaceKind, keyspace_of};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{ApplyResponse, BatchResponse, GetResponse, KeyspaceDefinition, ViewResponse, WriteResponse};
+use mks_proto::v1::{
+    ApplyResponse, BatchResponse, GetResponse, KeyspaceDefinition, TransactResponse, ViewResponse, WriteResponse,
+};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -83,6 +85,7 @@ impl Client {
             | Answer::Found(GetResponse { session, .. })
             | Answer::Applied(ApplyResponse { session, .. })
             | Answer::Viewed(ViewResponse { session, .. })
+            | Answer::Transacted(TransactResponse { session, .. })
             | Answer::Batch(BatchResponse { session, .. }) = &answer
         {
             turn.keep(session);
@@ -132,7 +135,9 @@ impl Client {
         let Call { retry, deadline, kind, caller_id, retries, .. } = call;
         let (is_read, is_linearizable) = (retry == Retry::Read, kind == Some(KeyspaceKind::Linearizable));
         let routes = self.routes();
-        let needs = Needs { key: keys_of(operation).next(), caller_id, is_linearizable, is_hedged: is_read };
+        // A consistent read is late when its keys are contended, and a second one would lock them too.
+        let is_hedged = is_read && !matches!(operation, Operation::Transact(_));
+        let needs = Needs { key: keys_of(operation).next(), caller_id, is_linearizable, is_hedged };
         let links = &self.choose(routes.as_deref(), needs).await;
         let plan = Plan {
             operation,
@@ -154,7 +159,7 @@ impl Client {
             }
         });
         match links.first_chunk() {
-            Some(&pair @ [_, second]) if is_read => {
+            Some(&pair @ [_, second]) if is_hedged => {
                 self.hedging.read(&self.budget, pair, attempts, || read(&second.address, second.channel.clone())).await
             }
             _ => attempts.await,

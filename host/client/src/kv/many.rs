@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::error::{Attempt, Error, refusal};
 use crate::transport::connect::kv_client;
 use crate::transport::operation::mismatch;
-use crate::transport::routes::keyspace_of;
+use crate::transport::routes::name_of;
 use mks_proto::v1::{
     BatchIfItem, BatchIfRequest, BatchItem, BatchRequest, GetManyRequest, GetResult, ReadOptions, WriteOptions,
     WriteResponse, batch_result, get_result,
@@ -168,7 +168,7 @@ fn postponed(items: &[BatchIfItem], results: &[Written]) -> Vec<usize> {
         return Vec::new();
     }
     let keys = items.iter().map(|item| item.item.as_ref()?.key.as_ref());
-    let names = keys.map(|key| key.map(|key| (keyspace_of(key), &key.partition_key, &key.sort_key)));
+    let names = keys.map(|key| key.map(name_of));
     let last: HashMap<_, _> = names.zip(0..).collect();
     let mut again: Vec<usize> = last.into_values().filter(|at| is_postponed(&results[*at])).collect();
     again.sort_unstable();

@@ -2,5 +2,6 @@
 
 pub(crate) mod durability;
 pub(crate) mod duration;
+pub(crate) mod item;
 pub(crate) mod request;
 pub(crate) mod request_id;

@@ -26,6 +26,8 @@ type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) const CLOCK_MS: u64 = 1_000_000_000_000;
 /// The timestamp of all puts.
 pub(super) const WRITTEN: u64 = 77;
+/// The revision of the key `present`. All other keys are absent.
+pub(super) const REVISION: u64 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mode {
@@ -41,6 +43,8 @@ pub(super) enum Mode {
     Stopping,
     /// Serves only unary calls, as some proxies do.
     PassesNoStream,
+    /// Knows the operations of a stream only as unary calls.
+    HasOldStream,
     /// Refuses the requests that name this region.
     LacksRegion(&'static str),
 }
@@ -55,6 +59,7 @@ pub(super) struct MockNode {
     script: Arc<Mutex<VecDeque<ErrorDetail>>>,
     /// The options of each put and batch.
     writes: Arc<Mutex<Vec<v1::WriteOptions>>>,
+    transactions: Arc<Mutex<Vec<v1::TransactRequest>>>,
     /// For each `Kv.Session`: the number of its operations, and whether the client has closed its side.
     sessions: Arc<Mutex<Vec<(usize, bool)>>>,
 }
@@ -69,6 +74,7 @@ impl MockNode {
             requests: Arc::default(),
             script: Arc::default(),
             writes: Arc::default(),
+            transactions: Arc::default(),
             sessions: Arc::default(),
         };
         let server =
@@ -81,19 +87,24 @@ impl MockNode {
         self.mode.send_replace(mode);
     }
 
-    /// Refuses one further request. The node's clock shows [`CLOCK_MS`].
+    /// Refuses one further request. The node's clock shows [`CLOCK_MS`], and a transaction fails at its first item.
     pub(super) fn refuse_once(&self, reason: &str) {
         let code = Code::Aborted as u32;
         self.script.lock().push_back(ErrorDetail {
             code,
             reason: reason.into(),
             clock_ms: CLOCK_MS,
+            item: Some(0),
             ..Default::default()
         });
     }
 
     pub(super) fn writes(&self) -> Vec<v1::WriteOptions> {
         self.writes.lock().clone()
+    }
+
+    pub(super) fn transactions(&self) -> Vec<v1::TransactRequest> {
+        self.transactions.lock().clone()
     }
 
     pub(super) fn sessions(&self) -> Vec<(usize, bool)> {
@@ -103,9 +114,15 @@ impl MockNode {
     /// Answers the operations of a session as writes. A stopping node says so, and refuses them.
     fn answer(&self, session: usize, request: v1::SessionRequest) -> v1::SessionResponse {
         self.sessions.lock()[session].0 += request.operations.len();
-        let stopping = *self.mode.borrow() == Mode::Stopping;
-        let result =
-            Some(if stopping { Answer::Error(stopping_detail()) } else { Answer::Written(Default::default()) });
+        let mode = *self.mode.borrow();
+        let unknown =
+            ErrorDetail { reason: "INVALID".into(), cause: ErrorCause::UnknownCall.into(), ..Default::default() };
+        let result = Some(match mode {
+            Mode::Stopping => Answer::Error(stopping_detail()),
+            Mode::HasOldStream => Answer::Error(unknown),
+            _ => Answer::Written(Default::default()),
+        });
+        let stopping = mode == Mode::Stopping;
         let result = |operation: v1::SessionOperation| v1::SessionResult {
             id: operation.id,
             result: result.clone(),
@@ -210,6 +227,23 @@ macro_rules! impl_kv {
                 Ok(Response::new(v1::BatchResponse { results, ..Default::default() }))
             }
 
+            async fn get(&self, request: Request<v1::GetRequest>) -> Reply<v1::GetResponse> {
+                let is_present = request.get_ref().key.as_ref().is_some_and(|key| key.partition_key == "present");
+                self.serve::<()>(request.into_inner()).await?;
+                let version = is_present.then(|| v1::Version { revision: REVISION, ..Default::default() });
+                Ok(Response::new(v1::GetResponse { version, ..Default::default() }))
+            }
+
+            /// The value of each item is its partition key.
+            async fn transact(&self, request: Request<v1::TransactRequest>) -> Reply<v1::TransactResponse> {
+                let request = request.into_inner();
+                self.transactions.lock().push(request.clone());
+                self.serve::<()>(&request).await?;
+                let values = request.items.into_iter().map(|item| item.key.map(|key| key.partition_key));
+                let results = values.map(|value| v1::TransactResult { value, ..Default::default() }).collect();
+                Ok(Response::new(v1::TransactResponse { results, ..Default::default() }))
+            }
+
             /// Finds all keys absent.
             async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Reply<v1::GetManyResponse> {
                 let absent = v1::GetResult { result: Some(v1::get_result::Result::Found(Default::default())) };
@@ -246,7 +280,6 @@ macro_rules! impl_kv {
 
 impl_kv! {
     served:
-        get(v1::GetRequest) -> v1::GetResponse,
         view(v1::ViewRequest) -> v1::ViewResponse,
         range(v1::RangeRequest) -> v1::RangeResponse,
         put_if(v1::PutIfRequest) -> v1::WriteResponse,
@@ -261,7 +294,6 @@ impl_kv! {
         delete_if(v1::DeleteIfRequest) -> v1::WriteResponse,
         delete_range(v1::DeleteRangeRequest) -> v1::DeleteRangeResponse,
         batch_if(v1::BatchIfRequest) -> v1::BatchResponse,
-        transact(v1::TransactRequest) -> v1::TransactResponse,
         apply(v1::ApplyRequest) -> v1::ApplyResponse;
     refused:
         scan(v1::ScanRequest) -> Messages<v1::ScanResponse>,

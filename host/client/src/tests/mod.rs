@@ -6,6 +6,7 @@ mod overload;
 mod pipelines;
 mod timeouts;
 mod many;
+mod transactions;
 
 use crate::choice::Needs;
 use crate::transport::link::Link;

@@ -3,7 +3,7 @@
 use super::mock::{MockNode, Mode};
 use super::{WAIT_MAX, put, until, until_first};
 use crate::transport::pipeline::STREAM_BYTES_MAX;
-use crate::{Client, key, put_request};
+use crate::{Client, delete_item, key, put_request};
 use futures_util::future::try_join_all;
 
 /// A client whose next request to the first node travels on a stream.
@@ -44,4 +44,15 @@ async fn a_client_closes_its_stream_to_a_stopping_node_and_leaves_without_a_retr
     client.put(put()).await.unwrap();
     assert!(second.writes().last().is_some_and(|write| !write.retried));
     until(async || first.sessions().iter().all(|(_, is_closed)| *is_closed)).await;
+}
+
+#[tokio::test]
+async fn an_operation_that_a_stream_does_not_know_gets_a_call_of_its_own() {
+    let node = MockNode::start(Mode::HasOldStream).await;
+    let client = Client::new([&node.address]).unwrap().pipelined();
+    until(async || {
+        client.transact(vec![delete_item(key("", "k"))]).await.unwrap();
+        node.sessions().iter().any(|(operations, _)| *operations > 0)
+    })
+    .await;
 }

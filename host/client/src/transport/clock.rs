@@ -58,6 +58,7 @@ impl ClusterClock {
                 Some(ItemResult::Written(written)) => highest.max(written.written),
                 _ => highest,
             }),
+            Answer::Transacted(response) => response.results.iter().map(|result| result.written).max().unwrap_or(0),
             _ => return,
         };
         self.last_seen.fetch_max(written, Ordering::Relaxed);

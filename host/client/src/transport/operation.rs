@@ -4,13 +4,14 @@ use super::connect::kv_client;
 use super::credentials::Channel;
 use super::pipeline::Pipeline;
 use crate::error::{detail_of, is_absence};
+use crate::message::item::is_write;
 use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyAndViewRequest, ApplyIfRequest, ApplyKeepingTtlRequest, ApplyRequest, BatchIfRequest, BatchRequest,
-    DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult, TouchRequest,
-    ViewRequest, WriteOptions,
+    DeleteRequest, ErrorCause, GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, SessionResult,
+    TouchRequest, ViewRequest, WriteOptions,
 };
 use std::time::Duration;
 use tonic::{Response, Status};
@@ -27,11 +28,13 @@ pub(crate) async fn send(
         && let Some(result) = pipeline.call(&operation).await
     {
         let SessionResult { result, context, session, .. } = result?;
-        return match result.ok_or_else(mismatch)? {
-            Answer::NotFound(_) => Ok(absent(context, session)),
-            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
-            answer => Ok(Response::new(answer)),
-        };
+        match result.ok_or_else(mismatch)? {
+            Answer::NotFound(_) => return Ok(absent(context, session)),
+            // As a call of its own, the operation goes on to an upgraded node, or gets an error that names the cause.
+            Answer::Error(detail) if detail.cause() == ErrorCause::UnknownCall => {}
+            Answer::Error(detail) => return Err(mks_proto::status_of(&detail)),
+            answer => return Ok(Response::new(answer)),
+        }
     }
     let reads_key = matches!(
         operation,
@@ -63,9 +66,9 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::ApplyAndView(request) => kv.apply_and_view(request).await?.map(Answer::Applied),
         Operation::ApplyIf(request) => kv.apply_if(request).await?.map(Answer::Applied),
         Operation::ApplyKeepingTtl(request) => kv.apply_keeping_ttl(request).await?.map(Answer::Applied),
-        Operation::Transact(request) => kv.transact(request).await?.map(Answer::Transacted),
         Operation::Touch(request) => kv.touch(request).await?.map(Answer::Written),
         Operation::PutKeepingTtl(request) => kv.put_keeping_ttl(request).await?.map(Answer::Written),
+        Operation::Transact(request) => kv.transact(request).await?.map(Answer::Transacted),
     })
 }
 
@@ -73,7 +76,7 @@ pub(crate) fn mismatch() -> Status {
     Status::internal("the answer of the node does not match the request")
 }
 
-/// The keys of an operation. The operation is routed by the first one.
+/// The keys of an operation. The operation is routed by the first one, which in a transaction is the first written key.
 pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
     let (key, items, conditional): (_, &[_], &[_]) = match operation {
         Operation::Put(PutRequest { key, .. })
@@ -91,18 +94,21 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => {
             (apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[])
         }
-        Operation::Transact(request) => (request.items.first().and_then(|item| item.key.as_ref()), &[], &[]),
         Operation::Batch(batch) => (None, &batch.items, &[]),
         Operation::BatchIf(batch) => (None, &[], &batch.items),
+        Operation::Transact(_) => (None, &[], &[]),
     };
+    let transacted = if let Operation::Transact(request) = operation { &request.items[..] } else { &[] };
+    let (before, from_pivot) = transacted.split_at(transacted.iter().position(is_write).unwrap_or(0));
+    let transacted = from_pivot.iter().chain(before).filter_map(|item| item.key.as_ref());
     let items = items.iter().chain(conditional.iter().filter_map(|item| item.item.as_ref()));
-    key.into_iter().chain(items.filter_map(|item| item.key.as_ref()))
+    key.into_iter().chain(items.filter_map(|item| item.key.as_ref())).chain(transacted)
 }
 
-/// Whether an operation, or one of its items, has a condition.
+/// Whether an operation, or one of its items, has a condition. Every transaction counts as conditional.
 pub(crate) fn has_condition(operation: &Operation) -> bool {
     match operation {
-        Operation::PutIf(_) | Operation::DeleteIf(_) | Operation::ApplyIf(_) => true,
+        Operation::PutIf(_) | Operation::DeleteIf(_) | Operation::ApplyIf(_) | Operation::Transact(_) => true,
         Operation::ApplyKeepingTtl(request) => request.condition.is_some(),
         Operation::Touch(request) => request.condition.is_some(),
         Operation::PutKeepingTtl(request) => request.condition.is_some(),
@@ -124,15 +130,15 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
         | Operation::ApplyKeepingTtl(ApplyKeepingTtlRequest { apply, .. })
         | Operation::ApplyIf(ApplyIfRequest { apply, .. }) => &mut apply.get_or_insert_default().options,
         Operation::PutKeepingTtl(request) => &mut request.put.get_or_insert_default().options,
-        Operation::Transact(request) => &mut request.options,
         Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,
         Operation::DeleteIf(request) => &mut request.delete.get_or_insert_default().options,
-        Operation::Get(_) | Operation::View(_) | Operation::Range(_) => return None,
+        Operation::Transact(request) if request.items.iter().any(is_write) => &mut request.options,
+        Operation::Get(_) | Operation::View(_) | Operation::Range(_) | Operation::Transact(_) => return None,
     };
     Some(options.get_or_insert_default())
 }
 
-/// The options of a read, which are added if they are missing. `None` for a write.
+/// The options of a read, which are added if they are missing. `None` for a write, and for any transaction.
 pub(crate) fn read_options(operation: &mut Operation) -> Option<&mut ReadOptions> {
     match operation {
         Operation::Get(GetRequest { options, .. })
@@ -150,8 +156,12 @@ pub(crate) fn names_region(operation: &mut Operation) -> bool {
     }
 }
 
-pub(crate) const fn is_read(operation: &Operation) -> bool {
-    matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_))
+pub(crate) fn is_read(operation: &Operation) -> bool {
+    match operation {
+        Operation::Get(_) | Operation::View(_) | Operation::Range(_) => true,
+        Operation::Transact(request) => !request.items.iter().any(is_write),
+        _ => false,
+    }
 }
 
 /// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
@@ -161,9 +171,13 @@ pub(crate) fn fill_options(
     default_ms: Option<u64>,
     token: Option<Bytes>,
 ) -> Option<Duration> {
-    let (deadline_ms, session) = match read_options(operation) {
-        Some(options) => (&mut options.deadline_ms, &mut options.session),
-        None => write_options(operation).map(|options| (&mut options.deadline_ms, &mut options.session))?,
+    let (deadline_ms, session) = if let Operation::Transact(request) = operation {
+        let options = request.options.get_or_insert_default();
+        (&mut options.deadline_ms, &mut options.session)
+    } else if let Some(options) = read_options(operation) {
+        (&mut options.deadline_ms, &mut options.session)
+    } else {
+        write_options(operation).map(|options| (&mut options.deadline_ms, &mut options.session))?
     };
     if let Some(token) = token {
         *session = token;

@@ -81,6 +81,11 @@ pub(crate) fn keyspace_of(key: &Key) -> &str {
     if key.keyspace.is_empty() { "default" } else { &key.keyspace }
 }
 
+/// What all spellings of a key have in common.
+pub(crate) fn name_of(key: &Key) -> (&str, &[u8], &[u8]) {
+    (keyspace_of(key), &key.partition_key, &key.sort_key)
+}
+
 impl Routes {
     /// The connected owners of a key, in the order of the ring.
     pub(crate) fn owners(&self, key: &Key) -> Vec<&Link> {
