@@ -20,7 +20,9 @@ from mks_client._failures import error_of
 
 def failure(reason, message=""):
     facts = {"request_id": b"", "quorum": (0, 0, 0), "clock_ms": 0, "current": None, "value_omitted": False}
-    return error_of(_core.Failure("refused", reason, message, facts | {"may_have_happened": False, "is_write": True}))
+    return error_of(
+        _core.Failure("refused", reason, message, facts | {"may_have_happened": False, "is_write": True, "item": None})
+    )
 
 
 def test_each_reason_of_the_manual_has_its_class():
@@ -44,9 +46,14 @@ def test_an_unknown_reason_keeps_its_name_and_its_message_is_escaped():
 
 @pytest.mark.parametrize("name", [name for name in mks_client.__all__ if name.startswith("Async")])
 def test_the_blocking_class_has_the_shape_of_the_asyncio_class(name):
+    def parameters(method):
+        found = inspect.signature(method).parameters.values()
+        # The function of a transaction gets another class from each client.
+        return [one.replace(annotation=one.empty) if one.name == "function" else one for one in found]
+
     def shape(kind):
         members = {name: member for name, member in inspect.getmembers(kind) if not name.startswith("_")}
-        return {name: inspect.signature(one).parameters if callable(one) else None for name, one in members.items()}
+        return {name: parameters(one) if callable(one) else None for name, one in members.items()}
 
     assert shape(getattr(mks_client, name.removeprefix("Async"))) == shape(getattr(mks_client, name))
 

@@ -22,6 +22,7 @@ mod keyspaces;
 mod listing;
 mod lease;
 mod update;
+mod transaction;
 mod scope;
 
 use pyo3::prelude::*;
@@ -43,6 +44,8 @@ fn _core(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<lease::Lease>()?;
     module.add_class::<listing::Listing>()?;
     module.add_class::<scope::Scope>()?;
+    module.add_class::<transaction::Transaction>()?;
+    module.add_class::<transaction::TransactionSteps>()?;
     module.add_class::<update::Update>()?;
     module.add_function(wrap_pyfunction!(logs::log_lines, module)?)?;
     module.add_function(wrap_pyfunction!(request_id, module)?)

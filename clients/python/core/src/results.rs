@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use mks_client::Error;
-use mks_client::v1::{ApplyResponse, GetResponse, Item, Key, Version, WriteResponse};
+use mks_client::v1::transact_item::Action;
+use mks_client::v1::{ApplyResponse, GetResponse, Item, Key, TransactItem, Version, WriteResponse};
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -143,6 +144,8 @@ pub(crate) fn applied<'py>(py: Python<'py>, response: &ApplyResponse) -> Object<
 pub(crate) struct Request {
     is_write: bool,
     key: Key,
+    /// For a transaction: the key of each item.
+    items: Vec<Key>,
     /// The id that the caller has chosen, or empty.
     id: Bytes,
 }
@@ -157,7 +160,13 @@ impl Request {
     }
 
     pub(crate) const fn write(key: Key, id: Bytes) -> Self {
-        Self { is_write: true, key, id }
+        Self { is_write: true, key, items: Vec::new(), id }
+    }
+
+    pub(crate) fn transaction(items: &[TransactItem], id: Bytes) -> Self {
+        let is_write = items.iter().any(|item| !matches!(item.action, None | Some(Action::Get(_))));
+        let items = items.iter().map(|item| item.key.clone().unwrap_or_default()).collect();
+        Self { is_write, key: Key::default(), items, id }
     }
 
     /// The [`Failure`] for `error`.
@@ -174,8 +183,10 @@ impl Request {
         fields.set_item("request_id", &error.request_id().unwrap_or(&self.id)[..])?;
         fields.set_item("quorum", (detail.acks, detail.needed, detail.owners))?;
         fields.set_item("clock_ms", detail.clock_ms)?;
+        let key = error.item().and_then(|at| self.items.get(at)).unwrap_or(&self.key);
         let current = GetResponse { version: detail.current, ..GetResponse::default() };
-        fields.set_item("current", record(py, &self.key, &current)?)?;
+        fields.set_item("current", record(py, key, &current)?)?;
+        fields.set_item("item", error.item())?;
         fields.set_item("value_omitted", detail.value_omitted)?;
         py.get_type::<Failure>().call1((kind, detail.reason, error.to_string(), fields))
     }

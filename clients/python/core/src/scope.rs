@@ -7,6 +7,7 @@ use crate::lease::Lease;
 use crate::listing::{self, Listing};
 use crate::results::{Request, applied, bytes, expiry, record, written};
 use crate::source::{Settings, Source, Step};
+use crate::transaction::{self, TransactionSteps};
 use crate::update::Update;
 use bytes::Bytes;
 use mks_client::v1::{
@@ -118,6 +119,10 @@ impl Scope {
 
     fn close(&self, py: Python<'_>) {
         self.source.root.close(py);
+    }
+
+    fn shares_connections(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.source.root, &other.source.root)
     }
 
     #[getter]
@@ -290,6 +295,32 @@ impl Scope {
             let records = keys.iter().zip(&found).map(|(key, found)| record(py, key, found));
             records.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
         }))
+    }
+
+    fn get_many_consistent(&self, keys: &Bound<'_, PyList>) -> PyResult<Call> {
+        let client = self.client(keys.py())?;
+        let keys: Vec<Key> = keys.iter().map(|key| self.key(&key)).collect::<PyResult<_>>()?;
+        let get = async move { Ok((client.get_many_consistent(&keys).await?, keys)) };
+        Ok(Call::new(Request::read(), get, |py, (versions, keys)| {
+            let found = versions.into_iter().map(|version| v1::GetResponse { version, ..Default::default() });
+            let records = keys.iter().zip(found).map(|(key, found)| record(py, key, &found));
+            records.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+        }))
+    }
+
+    /// Ends with the result of each item, or with none if they are no longer known.
+    fn transact(&self, items: &Bound<'_, PyList>, write: Write) -> PyResult<Call> {
+        let client = self.client(items.py())?;
+        let items: Vec<_> = items.iter().map(|item| transaction::item(&item)).collect::<PyResult<_>>()?;
+        let (request, options) = (Request::transaction(&items, write.request_id.clone()), write.options(&self.write));
+        Ok(Call::new(request, async move { client.transact_with(items, options).await }, |py, response| {
+            let results = response.results.iter().map(|result| transaction::item_result(py, result));
+            results.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+        }))
+    }
+
+    fn begin_transaction(&self, py: Python<'_>) -> PyResult<TransactionSteps> {
+        Ok(TransactionSteps::new(self.client(py)?.begin_transaction(), self.write.clone()))
     }
 
     /// Each item is a key, a value, and the options of its write. A delete has the value `None`.

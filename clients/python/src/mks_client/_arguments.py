@@ -38,6 +38,18 @@ class Write(NamedTuple):
     request_id: bytes | None = None
 
 
+class TransactItem(NamedTuple):
+    """What a transaction does with one key."""
+
+    keyspace: str
+    key: Key
+    action: Literal["put", "delete", "apply", "get", ""]
+    operand: Data
+    """The value of a put, or the operation."""
+    write: Write
+    question: Data | None = None
+
+
 class Bounds(NamedTuple):
     """The sort keys of a range."""
 

@@ -15,6 +15,8 @@ class Error(Exception):
     """True if the write may have taken effect, or still may. False if nothing was changed."""
     request_id: UUID | None = None
     """The id of a write that may have happened. Pass it as `request_id` to send that write again."""
+    item: int | None = None
+    """For a transaction: the position of the item that was refused, from 0 on."""
     acks: int = 0
     """The number of owners that have certainly stored the write, or have answered the read."""
     needed: int = 0

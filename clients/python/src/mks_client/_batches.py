@@ -1,12 +1,11 @@
-"""The items and the results of batches."""
+"""Converts the items and the results of batches."""
 
-from dataclasses import KW_ONLY, dataclass
-from datetime import datetime
 from typing import TypeAlias
 
 from . import errors
 from ._arguments import Data, Key, Write, expires_ms, to_bytes, to_condition, to_context
-from ._records import Context, Written
+from ._items import Delete, Put
+from ._records import Written
 
 Item: TypeAlias = tuple[Key, Data | None, Write]
 """A delete has the value None."""
@@ -14,33 +13,12 @@ PLAIN = Write()
 """A write without options."""
 
 
-@dataclass(frozen=True)
-class Put:
-    """A put in a batch. The fields mean what the arguments of `put` mean."""
-
-    key: Key
-    value: Data
-    _: KW_ONLY
-    expires: datetime | None = None
-    context: Context | None = None
-    if_absent: bool = False
-    if_present: bool = False
-    if_revision: int | None = None
-
-
-@dataclass(frozen=True)
-class Delete:
-    """A delete in a batch. The fields mean what the arguments of `delete` mean."""
-
-    key: Key
-    _: KW_ONLY
-    context: Context | None = None
-    if_present: bool = False
-    if_revision: int | None = None
-
-
 def to_item(write: Put | Delete) -> Item:
+    if isinstance(write, Put | Delete) and write.keyspace is not None:
+        raise TypeError("an item of a batch has no keyspace; pass Put(key, value) or Delete(key), or call `transact`")
     if isinstance(write, Put):
+        if write.ttl is not None or write.keep_ttl:
+            raise ValueError("an item of a batch takes neither ttl nor keep_ttl; pass expires, or ttl to the batch")
         condition = to_condition(write.if_absent, write.if_present, write.if_revision)
         return (
             write.key,

@@ -5,12 +5,14 @@ from collections.abc import Callable, Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
+from . import _core
 from ._arguments import Duration
 from ._client import ATTEMPT_TIMEOUT, TIMEOUT, AsyncClient
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
 from ._settings import Tls
 from ._streams import AsyncCursor
+from ._transactions import AsyncTransaction
 from ._waits import blocking, finish
 
 Inner = TypeVar("Inner")
@@ -48,6 +50,10 @@ def _blocking(
     method: Callable[Concatenate[Inner, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[_Wrapper[Inner], P], T]:
     return _returning(finish, method)
+
+
+def _nothing(_: None) -> None:
+    pass
 
 
 def _cursor(
@@ -182,6 +188,18 @@ class Stock(_Wrapper[AsyncStock]):
     value = _blocking(AsyncStock.value)
 
 
+class Transaction(_Wrapper[AsyncTransaction]):
+    """What the function of `transaction` reads and writes with. Each `keyspace` is a client, as from `keyspace(NAME)`.
+
+    Writes are buffered until the function returns.
+    """
+
+    get = _blocking(AsyncTransaction.get)
+    put = _returning(_nothing, AsyncTransaction.put)
+    delete = _returning(_nothing, AsyncTransaction.delete)
+    apply = _returning(_nothing, AsyncTransaction.apply)
+
+
 def _client(inner: AsyncClient) -> "Client":
     client = Client.__new__(Client)
     client._inner = inner
@@ -259,6 +277,16 @@ class Client(_Wrapper[AsyncClient]):
     def session_token(self) -> bytes | None:
         """The token with which another client can continue this session. None: this client has no session."""
         return self._inner.session_token
+
+    @property
+    def _scope(self) -> _core.Scope:
+        return self._inner._scope
+
+    def transaction(self, function: Callable[[Transaction], T]) -> T:
+        return finish(self._inner.transaction(lambda inner: function(Transaction(inner))))
+
+    transaction.__doc__ = AsyncClient.transaction.__doc__
+    transact = _blocking(AsyncClient.transact)
 
     close = _blocking(AsyncClient.close)
     keyspace = _returning(_client, AsyncClient.keyspace)

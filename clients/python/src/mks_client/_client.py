@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any
 from uuid import UUID
 
-from . import _core, _keyspaces, _streams, _updates, errors
+from . import _core, _keyspaces, _streams, _transactions, _updates, errors
 from ._arguments import (
     Bounds,
     Data,
@@ -14,6 +14,7 @@ from ._arguments import (
     Duration,
     Key,
     Selection,
+    T,
     Write,
     checked,
     expires_ms,
@@ -32,13 +33,14 @@ from ._arguments import (
     to_segment,
     ttl_ms,
 )
-from ._batches import PLAIN, Delete, Item, Put, all_written, to_item
+from ._batches import PLAIN, Item, all_written, to_item
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._failures import error_of
 from ._filters import Fields, Where, to_filter
+from ._items import Delete, Put
 from ._keyspaces import Keyspace, Schema
 from ._locks import AsyncLock
-from ._records import Context, Record, Written
+from ._records import Committed, Context, Record, Written
 from ._settings import Settings, Tls, to_addresses, to_files, with_environment
 from ._streams import AsyncCursor, Event
 from ._waits import Run, with_asyncio
@@ -340,9 +342,30 @@ class AsyncClient:
         """
         return await _updates.update(self._scope, self._run, key, change, merge, ttl_ms(ttl), keep_ttl=bool(keep_ttl))
 
-    async def get_many(self, keys: Iterable[Key]) -> list[Record]:
-        """Reads any number of keys, and returns their records in the same order. They are not a snapshot."""
-        return await self._run(self._scope.get_many(several_keys(keys)))
+    async def transact(self, items: Iterable[_transactions.Item], *, request_id: UUID | None = None) -> Committed:
+        """Runs a `Put`, `Delete`, `Apply`, `Check` or `Get` on each of up to 100 keys of linearizable keyspaces.
+
+        All writes take effect at one instant, at which all conditions hold, or none does. The error of a refused item
+        has its position as `item`. With the `request_id` of an error, pass the same items in the same order.
+        """
+        return await _transactions.transact(self._scope, self._run, items, request_id)
+
+    async def transaction(self, function: _transactions.Function[T]) -> T:
+        """Runs `function(txn)` as a transaction on up to 100 keys of linearizable keyspaces, and returns its result.
+
+        Its writes take effect at one instant, at which all keys that it read are unchanged. If one has changed, the
+        function runs again, so it must have no other effects. Such a run may see an inconsistent state, but its
+        result or exception is dropped. After an exception, nothing is written.
+        """
+        return await _transactions.transaction(self._scope, self._run, function)
+
+    async def get_many(self, keys: Iterable[Key], *, consistent: bool = False) -> list[Record]:
+        """Reads any number of keys, and returns their records in the same order.
+
+        They are a snapshot only with `consistent`, which takes up to 100 keys of a linearizable keyspace.
+        """
+        read = self._scope.get_many_consistent if consistent else self._scope.get_many
+        return await self._run(read(several_keys(keys)))
 
     async def put_many(
         self, items: Mapping[Any, Data] | Iterable[tuple[Key, Data]], *, ttl: Duration | None = None

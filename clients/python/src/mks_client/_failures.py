@@ -35,6 +35,7 @@ def error_of(failure: _core.Failure) -> errors.Error:
     error.acks, error.needed, error.owners = facts["quorum"]
     # A reason that this release does not know promises nothing.
     error.may_have_happened = facts["may_have_happened"] or (facts["is_write"] and type(error) is errors.Error)
+    error.item = facts["item"]
     error.request_id = UUID(bytes=facts["request_id"]) if facts["request_id"] else None
     if isinstance(error, errors.ClientClock):
         error.clock_ms = facts["clock_ms"]

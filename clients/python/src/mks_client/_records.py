@@ -1,4 +1,4 @@
-"""The results of reads and writes. The Rust client fills their fields by name, in `core/src/results.rs`."""
+"""The results of reads and writes. The Rust client fills most of their fields by name, in `core/src/results.rs`."""
 
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
@@ -108,6 +108,37 @@ class Written:
     """What a data type answered to an operation. A retry may get no reply."""
     overruled: bool = False
     """Always false: an overruled delete raises `DeleteOverruled`."""
+
+
+@dataclass(frozen=True, slots=True)
+class ItemResult:
+    """The key of one item, as a transaction has left it."""
+
+    revision: int
+    """For `if_revision`. Zero if the key is absent and was not written."""
+    value: bytes | None = None
+    """For a `Get`: the value. None if the key is absent."""
+    reply: bytes | None = None
+    """For an `Apply`: what the data type answered to the operation."""
+    answer: bytes | None = None
+    """The answer to the item's `question`. None if the key is absent."""
+    expires: datetime | None = None
+    written: int = 0
+    """The timestamp of the key's version: Unix milliseconds * 65536 + a counter."""
+
+    @property
+    def text(self) -> str | None:
+        """`value` as UTF-8 text."""
+        return None if self.value is None else self.value.decode()
+
+
+@dataclass(frozen=True, slots=True)
+class Committed:
+    """A transaction that has taken effect."""
+
+    results: tuple[ItemResult, ...] | None
+    """The result of each item, in their order. None if a retry has learned only that the transaction has committed.
+    A transaction without a write always has results."""
 
 
 Context: TypeAlias = Record | Written | bytes
