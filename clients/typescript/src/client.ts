@@ -4,11 +4,11 @@ import { type Checks, check, checkOptions, type Data, type Key, toBytes, toKey, 
 import { type Applied, type Entry, type PresentEntry, type Written, writtenOf } from "./entries.js";
 import type { MksError } from "./errors.js";
 import type * as kv from "./generated/mks/v1/kv.js";
-import { CALL, type CallOptions, REQUEST_DEFAULTS, type RequestDefaults } from "./options.js";
+import { CALL, type CallOptions, REQUEST_DEFAULTS, type RequestDefaults, WRITE, type WriteOptions } from "./options.js";
 import * as batches from "./requests/batches.js";
 import type { Cursor } from "./requests/cursor.js";
 import { Counter, HyperLogLog, JsonDocument, LwwMap, Maximum, OrSet, Stock } from "./requests/data-types.js";
-import { getMany } from "./requests/get-many.js";
+import { GET_MANY, type GetManyOptions, getMany } from "./requests/get-many.js";
 import * as keys from "./requests/keys.js";
 import * as keyspaces from "./requests/keyspaces.js";
 import { Kinds } from "./requests/kinds.js";
@@ -16,6 +16,8 @@ import * as listings from "./requests/listings.js";
 import { acquire, holding, LOCK, type Lock, type LockOptions } from "./requests/lock.js";
 import { type OperationOptions, TypedValue } from "./requests/operations.js";
 import { type Scope, withSignal } from "./requests/scope.js";
+import { type Committed, getConsistent, type TransactItem, transact } from "./requests/transact.js";
+import { type Transaction, transaction } from "./requests/transaction.js";
 import { UPDATE, type UpdateOptions, type Updater, Updates } from "./requests/update.js";
 import { Nodes } from "./transport/nodes.js";
 import { CONNECTION, type ConnectionOptions, Settings } from "./transport/settings.js";
@@ -138,10 +140,33 @@ export class Client {
     return writtenOf(await this.#updates.run(this.#scopeFor(options, UPDATE), this.#key(key), change, options));
   }
 
-  /** Reads any number of keys, and returns their entries in the same order. They are not a snapshot. */
-  async getMany(keys: Iterable<Key>, options: CallOptions = {}): Promise<Entry[]> {
+  /**
+   * Runs a transaction on up to 100 different keys of linearizable keyspaces. All writes take effect at one instant, at
+   * which all conditions hold, or none does. The error of a refused item has its position as `item`.
+   *
+   * With the `requestId` of an error, pass the same items in the same order.
+   */
+  async transact(items: Iterable<TransactItem>, options: WriteOptions = {}): Promise<Committed> {
+    return transact(this.#scopeFor(options, WRITE), toList(items, "the items"), options);
+  }
+
+  /**
+   * Runs `work` as a transaction on up to 100 keys of linearizable keyspaces, and returns its result.
+   *
+   * Its writes take effect at one instant, at which all keys that it read are unchanged. If one has changed, `work`
+   * runs again, so it must have no other effects. Such a run may see an inconsistent state, but its result or error is
+   * dropped. If `work` throws, nothing is written.
+   */
+  async transaction<T>(work: (txn: Transaction) => T | Promise<T>, options: CallOptions = {}): Promise<T> {
+    check.function(work, "the work");
+    return transaction(this.#scopeFor(options, CALL), this.#updates, work);
+  }
+
+  /** Reads any number of keys, and returns their entries in the same order. Only `consistent` makes a snapshot. */
+  async getMany(keys: Iterable<Key>, options: GetManyOptions = {}): Promise<Entry[]> {
     const list = toList(keys, "the keys").map((key) => this.#key(key));
-    return getMany(this.#scopeFor(options, CALL), list);
+    const scope = this.#scopeFor(options, GET_MANY);
+    return options.consistent ? getConsistent(scope, list) : getMany(scope, list);
   }
 
   /** Stores any number of values. It is not atomic: `BatchIncomplete` tells which items failed. */

@@ -111,7 +111,7 @@ Object.defineProperty(AnyEntry.prototype, inspect.custom, {
   },
 });
 
-function bytesJson(bytes: Buffer): string | { base64: string } {
+export function bytesJson(bytes: Buffer): string | { base64: string } {
   return isUtf8(bytes) ? bytes.toString() : { base64: bytes.toString("base64") };
 }
 

@@ -13,6 +13,8 @@ export class MksError extends Error {
   mayHaveHappened = false;
   /** The id of the failed write. Pass it as `requestId` to send that write again. */
   declare requestId?: string;
+  /** For a transaction: the position of the item that was refused, from 0 on. */
+  declare item?: number;
   /** The number of owners that have certainly stored the write, or have answered the read. */
   acks = 0;
   /** The number of owners that had to store the write, or to answer the read. */

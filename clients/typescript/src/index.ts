@@ -8,7 +8,7 @@ export type { Data, Key } from "./arguments.js";
 export { Client, type ClientOptions } from "./client.js";
 export type { AbsentEntry, Applied, Entry, PresentEntry, Version, Written } from "./entries.js";
 export * as errors from "./errors.js";
-export type { CallOptions, RequestDefaults } from "./options.js";
+export type { CallOptions, RequestDefaults, WriteOptions } from "./options.js";
 export type { BatchDelete, BatchOptions, BatchPut, DeleteRangeOptions } from "./requests/batches.js";
 export type { Cursor } from "./requests/cursor.js";
 export type {
@@ -23,6 +23,7 @@ export type {
   Stock,
 } from "./requests/data-types.js";
 export type { FilterOptions, Operators, Where } from "./requests/filters.js";
+export type { GetManyOptions } from "./requests/get-many.js";
 export { Decimal } from "./requests/json.js";
 export type { DeleteOptions, PutOptions, TouchOptions } from "./requests/keys.js";
 export type {
@@ -35,5 +36,16 @@ export type {
 export type { Change, Live, RangeOptions, Reset, ScanOptions, WatchEvent, WatchOptions } from "./requests/listings.js";
 export type { Lock, LockOptions } from "./requests/lock.js";
 export type { OperationOptions } from "./requests/operations.js";
+export type {
+  Committed,
+  ItemResult,
+  TransactApply,
+  TransactCheck,
+  TransactDelete,
+  TransactGet,
+  TransactItem,
+  TransactPut,
+} from "./requests/transact.js";
+export type { Lifetime, Transaction } from "./requests/transaction.js";
 export type { UpdateOptions, Updater } from "./requests/update.js";
 export type { Tls } from "./transport/settings.js";

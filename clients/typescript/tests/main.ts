@@ -10,6 +10,7 @@ import "./keys.test.js";
 import "./cursors.test.js";
 import "./inspectors.test.js";
 import "./data-types.test.js";
+import "./transactions.test.js";
 import "./locks.test.js";
 import "./adapters.test.js";
 import "./package.test.js";

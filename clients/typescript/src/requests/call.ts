@@ -43,6 +43,8 @@ export interface Plan<Request, Response> {
   options?: kv.ReadOptions | kv.WriteOptions;
   /** The key whose owners get the request. */
   key?: kv.Key;
+  /** For a transaction: the key of each item. */
+  items?: kv.Key[];
   /** How many times a node applies the deadline within this request. */
   stages?: number;
   /** Makes the response for an absent key, instead of the error `NotFound`. */
@@ -54,9 +56,9 @@ const mayBeRetry = ({ retried, mayBeFirst }: kv.WriteOptions) => retried || mayB
 
 /** Sends a request when it has its turn. */
 export function send<Request, Response>(scope: Scope, plan: Plan<Request, Response>): Promise<Response> {
-  const { key, repeat } = plan;
+  const { key, items, repeat } = plan;
   const call = () => new Call(scope, plan).send();
-  return inTurn(scope, key && repeat !== "read" ? () => inWindow(scope, [key], call) : call);
+  return inTurn(scope, key && repeat !== "read" ? () => inWindow(scope, items ?? [key], call) : call);
 }
 
 /** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */
@@ -139,7 +141,8 @@ export class Call<Request, Response> {
       return true;
     }
     if (this.#write && this.#plan.repeat === "plain write" && (await this.#mend(this.#write, error))) return true;
-    if (!nodes.mayServeAfter(error, keyspace)) return false;
+    const keyspaces = this.#plan.items?.map((key) => key.keyspace) ?? [keyspace];
+    if (!keyspaces.some((name) => nodes.mayServeAfter(error, name))) return false;
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
     this.#unknown = error;
@@ -210,7 +213,7 @@ export class Call<Request, Response> {
 
   async #attempt(link: Link): Promise<Response | errors.MksError> {
     const { nodes, attemptTimeoutMs, session, signal } = this.#scope;
-    const { request, options, key, repeat, stages = 1, absent } = this.#plan;
+    const { request, options, key, items, repeat, stages = 1, absent } = this.#plan;
     const method = this.#mayPipeline() ? this.#plan.method : { ...this.#plan.method, session: undefined };
     const { second, remaining } = this.#search;
     const wait = Math.min(attemptTimeoutMs, remaining);
@@ -236,7 +239,7 @@ export class Call<Request, Response> {
     if (absent && absence) answer = absent(absence);
     this.#failure = answer instanceof Failure ? answer : undefined;
     if (answer instanceof Failure) {
-      const error = answer.toError(link.address, { key, isWrite: repeat !== "read" });
+      const error = answer.toError(link.address, { key, items, isWrite: repeat !== "read" });
       if (error.mayHaveHappened) this.effectiveAttempts++;
       return error;
     }

@@ -1,13 +1,22 @@
 // Reads of many keys.
 
+import { type Checks, check } from "../arguments.js";
 import { type Entry, newEntry } from "../entries.js";
 import type { MksError } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
+import { CALL, type CallOptions } from "../options.js";
 import { errorOf } from "../transport/failures.js";
 import { Kv } from "../transport/methods.js";
 import { ITEMS_MAX } from "./batches.js";
 import { Call } from "./call.js";
 import { inTurn, readOptions, type Scope } from "./scope.js";
+
+export interface GetManyOptions extends CallOptions {
+  /** Reads all keys at one instant. That takes up to 100 keys of a linearizable keyspace. */
+  consistent?: boolean | undefined;
+}
+
+export const GET_MANY: Checks<GetManyOptions> = { consistent: check.boolean, ...CALL };
 
 export async function getMany(scope: Scope, keys: kv.Key[]): Promise<Entry[]> {
   const found = new Map<kv.Key, Entry>();

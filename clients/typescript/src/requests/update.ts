@@ -32,16 +32,30 @@ export const UPDATE: Checks<UpdateOptions> = { merge: check.function, ...KEEP_TT
 export class Updates {
   readonly #pausedUntil = new Recent<string, number>(PAUSED_KEYS_MAX);
   /**
-   * The updates that have lost their first attempt. Only one wins each round, so N of them would need N * N / 2
-   * attempts if all tried again at once.
+   * The updates and transactions that have lost their first attempt. Only one wins each round, so N of them would
+   * need N * N / 2 attempts if all tried again at once.
    */
   readonly #losers = new Windows(1);
+
+  /** Waits for the end of the pause after a win. `id` is a `keyId`. */
+  async pauseBefore({ nodes, signal }: Scope, id: string): Promise<void> {
+    const pause = (this.#pausedUntil.get(id) ?? 0) - now();
+    if (pause > 0) await nodes.sleep(pause, signal);
+  }
+
+  /** Begins the pause after a contested write, whose attempts took `attemptMs` each. */
+  noteWin(id: string, attemptMs: number): void {
+    this.#pausedUntil.set(id, now() + Math.min(attemptMs * ATTEMPTS_SKIPPED, PAUSE_MAX));
+  }
+
+  joinLosers(id: string): Place {
+    return this.#losers.join(id);
+  }
 
   async run(scope: Scope, key: kv.Key, change: Updater, options: UpdateOptions): Promise<kv.WriteResponse> {
     const { merge, ttlMs } = options;
     const id = keyId(key);
-    const pause = (this.#pausedUntil.get(id) ?? 0) - now();
-    if (pause > 0) await scope.nodes.sleep(pause, scope.signal);
+    await this.pauseBefore(scope, id);
     let entry = await get(scope, key);
     let spent = 0;
     let place: Place | undefined;
@@ -62,14 +76,13 @@ export class Updates {
         try {
           // In a keyspace that is neither causal nor linearizable, the node refuses the condition and explains why.
           const written = await put(scope, key, value, { ttlMs, keepTtl, ifRevision: entry.revision });
-          const usual = (spent + now() - sent) / attempts;
-          if (attempts > 1) this.#pausedUntil.set(id, now() + Math.min(usual * ATTEMPTS_SKIPPED, PAUSE_MAX));
+          if (attempts > 1) this.noteWin(id, (spent + now() - sent) / attempts);
           return written;
         } catch (error) {
           scope.signal?.throwIfAborted();
           if (!(error instanceof ConditionFailed)) throw error;
           spent += now() - sent;
-          place ??= this.#losers.join(id);
+          place ??= this.joinLosers(id);
           const hasWaited = attempts === 1 && (await waitForEarlierLosers(scope, place));
           entry = await (hasWaited ? get(scope, key) : currentAfter(scope, key, error));
         }
@@ -81,7 +94,7 @@ export class Updates {
 }
 
 /** Gives up if none of them ends within `timeoutMs`, because a caller's function may hang. */
-async function waitForEarlierLosers({ timeoutMs, signal }: Scope, { admitted, ahead }: Place): Promise<boolean> {
+export async function waitForEarlierLosers({ timeoutMs, signal }: Scope, { admitted, ahead }: Place): Promise<boolean> {
   if (!admitted) return false;
   for (let before = Infinity; ahead() < before && !admitted.isSet;) {
     before = ahead();

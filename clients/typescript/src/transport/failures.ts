@@ -34,8 +34,8 @@ export class Failure {
   ) {}
 
   static ofDetail(detail: kv.ErrorDetail): Failure {
-    // With access control, a node forbids every method that it does not know.
-    const isUnknown = detail.reason === "FORBIDDEN" && detail.cause === kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL;
+    // With access control, a node forbids every method that it does not know. In `Kv.Session`, it calls it invalid.
+    const isUnknown = detail.cause === kv.ErrorCause.ERROR_CAUSE_UNKNOWN_CALL;
     return isUnknown ? new Failure("unsupported", detail.message) : new Failure("refused", detail.message, detail);
   }
 
@@ -75,6 +75,8 @@ export const SILENT = new Failure("silent", "the node did not answer in time");
 interface FailedRequest {
   isWrite?: boolean;
   key?: kv.Key;
+  /** For a transaction: the key of each item. */
+  items?: readonly kv.Key[];
 }
 
 const overloads = new WeakSet<errors.MksError>();
@@ -84,8 +86,10 @@ export function isOverload(error: errors.MksError): boolean {
   return overloads.has(error);
 }
 
-export function errorOf(detail = kv.ErrorDetail.create(), { isWrite = false, key }: FailedRequest): errors.MksError {
-  const { reason, acks, needed, owners } = detail;
+export function errorOf(detail = kv.ErrorDetail.create(), request: FailedRequest): errors.MksError {
+  const { reason, acks, needed, owners, item } = detail;
+  const { isWrite = false, items } = request;
+  const key = item === undefined ? request.key : items?.[item];
   const Class = CLASS_OF_REASON.get(reason) ?? errors.MksError;
   // The node's own message advises flags of `mks`.
   const message =
@@ -94,6 +98,7 @@ export function errorOf(detail = kv.ErrorDetail.create(), { isWrite = false, key
       : printable(detail.message);
   const error = new Class(reason ? `${message} [${printable(reason)}]` : message);
   Object.assign(error, { reason, acks, needed, owners });
+  if (item !== undefined) error.item = item;
   // An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
   error.mayHaveHappened = isWrite && (error.mayHaveHappened || Class === errors.MksError);
   if (error instanceof errors.Busy && detail.cause !== kv.ErrorCause.ERROR_CAUSE_STOPPING) overloads.add(error);

@@ -62,6 +62,10 @@ export const Kv = {
   applyKeepingTtl: ofKv("ApplyKeepingTtl", kv.ApplyKeepingTtlRequest, kv.ApplyResponse, { session: [16, "applied"] }),
   touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"] }),
   putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, { session: [14, "written"] }),
+  transact: ofKv("Transact", kv.TransactRequest, kv.TransactResponse, {
+    session: [17, "transacted"],
+    valueBytes: ({ results }) => results.reduce((sum, { value, answer }) => sum + ((value ?? answer)?.length ?? 0), 0),
+  }),
   // A page can have megabytes, which would delay the other results of a `Kv.Session`.
   range: ofKv("Range", kv.RangeRequest, { decode: decodeRows }, { isHedged: true }),
   getMany: ofKv("GetMany", kv.GetManyRequest, { decode: decodeResults }),
