@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID
 
-from mks_client import NEVER, AsyncClient, Change, Client, Live, Record, Tls, errors
+from mks_client import NEVER, Apply, AsyncClient, Change, Check, Client, Delete, Get, Live, Put, Record, Tls, errors
 
 Request = dict[str, Any]
 # Only a burst has more requests open at once.
@@ -38,7 +38,8 @@ class Driver:
             answer = {"ok": await self.run(request)}
         except errors.Error as error:
             reason = "LOCK_LOST" if isinstance(error, errors.LockLost) else error.reason
-            answer = {"error": {"reason": reason, "may_have_happened": error.may_have_happened, "message": str(error)}}
+            facts = {"reason": reason, "may_have_happened": error.may_have_happened, "item": error.item}
+            answer = {"error": facts | {"message": str(error)}}
         except Exception:
             answer = {"error": {"message": traceback.format_exc()}}
         print(json.dumps({"id": request["id"], **answer}), flush=True)
@@ -87,8 +88,17 @@ class Driver:
             case "put_many":
                 await self.call(client.put_many, {(name, sort_key): sort_key for sort_key in request["sort_keys"]})
             case "get_many":
-                records = await self.call(client.get_many, [(name, sort_key) for sort_key in request["sort_keys"]])
+                keys = [(name, sort_key) for sort_key in request["sort_keys"]]
+                records = await self.call(client.get_many, keys, **pick(request, "consistent"))
                 return [record.text for record in records]
+            case "transact":
+                committed = await self.call(client.transact, [to_item(client, item) for item in request["items"]])
+                return committed.results and [
+                    {"revision": str(one.revision), "value": one.text, "answer": one.answer and one.answer.decode()}
+                    for one in committed.results
+                ]
+            case "transfer":
+                return await self.transfer(client, [(name, sort_key) for sort_key in request["sort_keys"]])
             case "range" | "scan":
                 cursor = client.range(name) if request["op"] == "range" else client.scan(prefix=name)
                 values = []
@@ -124,6 +134,24 @@ class Driver:
                 raise ValueError(f"the driver has no operation {op}")
         return None
 
+    async def transfer(self, client: Any, keys: list[tuple[str, str]]) -> int:
+        """Moves 1 from the first key to the second one. Returns how often the function has run."""
+        runs = []
+
+        def write(txn: Any, records: list[Record]) -> None:
+            runs.append(txn)
+            for key, record, change in zip(keys, records, (-1, 1), strict=True):
+                txn.put(client, key, str(int(record.text or 0) + change))
+
+        def blocking(txn: Any) -> None:
+            write(txn, [txn.get(client, key) for key in keys])
+
+        async def awaiting(txn: Any) -> None:
+            write(txn, [await txn.get(client, key) for key in keys])
+
+        await self.call(client.transaction, blocking if self.is_blocking else awaiting)
+        return len(runs)
+
     async def next_event(self, name: str, kind: type) -> Any:
         while (event := await self.next(self.watches[name])) is not None:
             if isinstance(event, kind):
@@ -147,6 +175,12 @@ def write_options(request: Request) -> dict[str, Any]:
     if "context" in request:
         options["context"] = bytes.fromhex(request["context"])
     return options
+
+
+def to_item(client: Client | AsyncClient, item: Request) -> object:
+    kinds: dict[str, Any] = {"put": Put, "delete": Delete, "apply": Apply, "check": Check, "get": Get}
+    arguments = client.keyspace(item["keyspace"]), item["key"], *pick(item, "value").values()
+    return kinds[item["op"]](*arguments, **write_options(item), **pick(item, "question"))
 
 
 def describe(record: Record) -> dict[str, object]:

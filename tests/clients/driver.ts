@@ -1,7 +1,7 @@
 // Lets the suite drive the TypeScript client, as docs/clients/suite.md describes.
 
 import { createInterface } from "node:readline";
-import { Client, errors, type Lock, type WatchEvent } from "mks-client";
+import { Client, errors, type Lock, type TransactItem, type WatchEvent } from "mks-client";
 
 /** The fields of all operations. A request has only those of its own. */
 interface Request {
@@ -24,6 +24,9 @@ interface Request {
   if_absent?: boolean;
   if_revision?: string;
   idempotent?: boolean;
+  consistent?: boolean;
+  items: Request[];
+  question?: string;
   wait?: boolean;
   linearizable?: boolean;
   if_not_exists?: boolean;
@@ -94,8 +97,14 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
     case "put_many":
       await client.putMany(request.sort_keys.map((name) => [[request.key, name], name]));
       return null;
-    case "get_many":
-      return (await client.getMany(request.sort_keys.map((name) => [request.key, name]))).map((entry) => entry.text);
+    case "get_many": {
+      const keys = request.sort_keys.map((name) => [request.key, name] as const);
+      return (await client.getMany(keys, { consistent: request.consistent })).map((entry) => entry.text);
+    }
+    case "transact":
+      return (await client.transact(request.items.map(toItem))).results ?? null;
+    case "transfer":
+      return transfer(client, request);
     case "range":
       return Array.fromAsync(client.range(request.key), (entry) => entry.text);
     case "scan":
@@ -123,6 +132,27 @@ async function runOnKey(client: Client, request: Request): Promise<unknown> {
     default:
       throw new Error(`the driver has no operation ${request.op}`);
   }
+}
+
+function toItem({ op, keyspace, key, value, question, if_absent, if_revision }: Request): TransactItem {
+  const common = { keyspace, ifAbsent: if_absent, ifRevision: if_revision ? BigInt(if_revision) : undefined };
+  if (op === "put") return { ...common, put: key, value };
+  if (op === "delete") return { ...common, delete: key };
+  if (op === "apply") return { ...common, apply: key, operation: value, question };
+  return op === "get" ? { ...common, get: key } : { ...common, check: key };
+}
+
+/** Moves 1 from the first key to the second one. Returns how often the function has run. */
+async function transfer(client: Client, request: Request): Promise<number> {
+  let runs = 0;
+  await client.transaction(async (txn) => {
+    runs++;
+    for (const [at, name] of request.sort_keys.entries()) {
+      const { text = "0" } = await txn.get([request.key, name]);
+      txn.put([request.key, name], `${Number(text) + (at === 0 ? -1 : 1)}`);
+    }
+  });
+  return runs;
 }
 
 async function acquire(client: Client, request: Request): Promise<bigint | null> {
@@ -157,7 +187,7 @@ function opened<T>(table: Map<string, T>, key: string): T {
 function describe(error: unknown): object {
   if (!(error instanceof errors.MksError)) return { message: error instanceof Error ? error.stack : String(error) };
   const reason = error instanceof errors.LockLost ? "LOCK_LOST" : error.reason;
-  return { reason, may_have_happened: error.mayHaveHappened, message: error.message };
+  return { reason, may_have_happened: error.mayHaveHappened, item: error.item, message: error.message };
 }
 
 function print(answer: object): void {

@@ -6,7 +6,7 @@ use super::suite::{CAUSAL, COUNTERS, IDS, LINEARIZABLE, PLAIN, Suite, eventually
 use serde_json::{Value, json};
 
 /// Sends a request, and withholds its answer. The connection breaks when `meanwhile` has returned.
-fn lose_answer(suite: &Suite, driver: &Driver, request: Value, meanwhile: impl FnOnce()) -> Pending {
+pub(super) fn lose_answer(suite: &Suite, driver: &Driver, request: Value, meanwhile: impl FnOnce()) -> Pending {
     let mark = request["key"].as_str().unwrap().to_owned();
     let before = suite.traffic.receivers(&mark).len();
     let _withheld = suite.traffic.lose_answer(&mark);

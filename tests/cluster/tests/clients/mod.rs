@@ -10,6 +10,7 @@ mod suite;
 mod everyday;
 mod locks;
 mod lost_answers;
+mod transactions;
 mod import;
 mod routing;
 mod faults;
@@ -35,6 +36,8 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(everyday::counters_return_their_values);
     suite.each(everyday::a_burst_on_one_key_succeeds);
     suite.each(everyday::concurrent_updates_take_a_few_attempts_each);
+    suite.each(transactions::all_items_take_effect_or_none);
+    suite.each(transactions::concurrent_transfers_keep_the_total);
     locks::all_clients_share_one_lock(&suite);
     suite.each(locks::a_release_reports_a_loss_and_spares_the_next_holder);
     suite.each(routing::requests_go_to_owners);
@@ -53,6 +56,8 @@ fn all_clients_give_the_same_results_also_when_answers_get_lost() {
     suite.each(routing::all_nodes_are_used);
     suite.each(lost_answers::a_lock_is_acquired_and_released);
     suite.each(lost_answers::a_batch_is_retried);
+    suite.each(routing::all_nodes_are_used);
+    suite.each(transactions::a_transaction_whose_answer_is_lost_commits_once);
     import::the_later_line_of_a_key_wins_after_a_retry(&suite);
     import::a_retry_spares_a_corrected_value(&suite);
     faults::reads_leave_a_frozen_node_before_an_attempt_times_out(&suite);

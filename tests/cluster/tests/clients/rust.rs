@@ -1,9 +1,11 @@
 //! The driver of the Rust client.
 
 use bytes::Bytes;
+use mks_client::v1::transact_item::Action;
 use mks_client::v1::{
-    ApplyKeepingTtlRequest, ApplyRequest, BatchIfItem, BatchItem, GetManyRequest, GetResponse, Key, KeyspaceDefinition,
-    PutIfRequest, PutRequest, RangeRequest, ScanRequest, Scope, ViewRequest, WatchRequest, WriteOptions, get_result,
+    ApplyKeepingTtlRequest, ApplyRequest, BatchIfItem, BatchItem, Condition, GetManyRequest, GetResponse, Key,
+    KeyspaceDefinition, PutIfRequest, PutRequest, RangeRequest, ScanRequest, Scope, TransactItem, TransactResult,
+    ViewRequest, WatchRequest, WriteOptions, get_result,
 };
 use mks_client::{
     Client, ClientTls, Credentials, DataShape, Error, Identity, Lock, Watch, delete_request, get_request, if_absent,
@@ -15,6 +17,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -38,7 +41,12 @@ pub(super) fn serve(input: PipeReader, output: PipeWriter) {
 }
 
 fn describe(error: &Error) -> Value {
-    json!({"reason": error.reason(), "may_have_happened": error.may_have_happened(), "message": error.to_string()})
+    json!({
+        "reason": error.reason(),
+        "may_have_happened": error.may_have_happened(),
+        "item": error.item(),
+        "message": error.to_string(),
+    })
 }
 
 struct Request(Value);
@@ -69,6 +77,28 @@ impl Request {
 
     fn key(&self) -> Key {
         Key { sort_key: self.text("sort_key").into(), ..mks_client::key(&self.text("keyspace"), self.text("key")) }
+    }
+
+    /// The key with each of `sort_keys`.
+    fn keys(&self) -> Vec<Key> {
+        let sort_keys: Vec<String> = serde_json::from_value(self.0["sort_keys"].clone()).unwrap_or_default();
+        sort_keys.into_iter().map(|name| Key { sort_key: name.into(), ..self.key() }).collect()
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        self.text("if_revision").parse().ok().map(if_revision).or(self.is("if_absent").then(if_absent))
+    }
+
+    fn item(&self) -> TransactItem {
+        let action = match self.text("op").as_str() {
+            "put" => Some(Action::Put(self.text("value").into())),
+            "delete" => Some(Action::Delete(true)),
+            "apply" => Some(Action::Apply(self.text("value").into())),
+            "get" => Some(Action::Get(true)),
+            _ => None,
+        };
+        let question = self.0["question"].as_str().map(|question| question.to_owned().into());
+        TransactItem { key: Some(self.key()), condition: self.condition(), action, question, ..Default::default() }
     }
 }
 
@@ -119,6 +149,8 @@ impl State {
                 change.item.and_then(|item| item.record).and_then(text).into()
             }
             "range" | "scan" | "get_many" | "put_many" => Box::pin(call_on_many(client, request)).await?,
+            "transact" => Box::pin(transact(client, request)).await?,
+            "transfer" => Box::pin(transfer(client, &request.keys())).await?.into(),
             _ => Box::pin(call(client, request)).await?,
         })
     }
@@ -194,8 +226,7 @@ async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
 
 async fn call_on_many(client: &Client, request: &Request) -> Result<Value, Error> {
     let key = request.key();
-    let sort_keys: Vec<String> = serde_json::from_value(request.0["sort_keys"].clone()).unwrap_or_default();
-    let keys = sort_keys.into_iter().map(|name| Key { sort_key: name.into(), ..key.clone() });
+    let keys = request.keys().into_iter();
     let mut records = Vec::new();
     match request.text("op").as_str() {
         "range" => {
@@ -210,6 +241,10 @@ async fn call_on_many(client: &Client, request: &Request) -> Result<Value, Error
             while let Some(page) = pages.next().await? {
                 records.extend(page.items.into_iter().map(|item| item.record));
             }
+        }
+        "get_many" if request.is("consistent") => {
+            let versions = client.get_many_consistent(keys.as_slice()).await?;
+            records.extend(versions.into_iter().map(|version| Some(GetResponse { version, ..Default::default() })));
         }
         "get_many" => {
             for found in client.get_many(GetManyRequest { keys: keys.collect(), options: None }).await? {
@@ -229,6 +264,32 @@ async fn call_on_many(client: &Client, request: &Request) -> Result<Value, Error
     Ok(records.into_iter().map(|record| record.and_then(text)).collect())
 }
 
+async fn transact(client: &Client, request: &Request) -> Result<Value, Error> {
+    let items = request.0["items"].as_array().unwrap().iter().map(|item| Request(item.clone()).item());
+    let results = client.transact(items.collect()).await?.results;
+    let describe = |result: &TransactResult| {
+        let [value, answer] = [&result.value, &result.answer].map(|data| data.as_deref().map(String::from_utf8_lossy));
+        json!({"revision": result.revision.to_string(), "value": value, "answer": answer})
+    };
+    Ok(if results.is_empty() { Value::Null } else { results.iter().map(describe).collect() })
+}
+
+/// Moves 1 from the first key to the second one. Returns how often the function has run.
+async fn transfer(client: &Client, keys: &[Key]) -> Result<u64, Error> {
+    let runs = AtomicU64::new(0);
+    let function = client.transaction(async |txn| {
+        runs.fetch_add(1, Ordering::Relaxed);
+        for (key, change) in keys.iter().zip([-1, 1]) {
+            let found = txn.get(key.clone()).await?;
+            let balance: i64 = found.map_or(0, |version| str::from_utf8(&version.value).unwrap().parse().unwrap());
+            txn.put(key.clone(), (balance + change).to_string())?;
+        }
+        Ok::<_, Error>(())
+    });
+    function.await?;
+    Ok(runs.into_inner())
+}
+
 fn record(found: GetResponse) -> Value {
     let first = found.version.clone().unwrap_or_default();
     json!({
@@ -244,8 +305,7 @@ async fn put(client: &Client, request: &Request) -> Result<u64, Error> {
     let client = if request.is("idempotent") { client.idempotent() } else { client.clone() };
     let put =
         PutRequest { options: Some(request.write_options()), ..put_request(request.key(), request.text("value")) };
-    let revision = request.text("if_revision").parse().ok();
-    let condition = revision.map(if_revision).or(request.is("if_absent").then(if_absent));
+    let condition = request.condition();
     let written = match condition {
         _ if request.is("keep_ttl") => client.put_keeping_ttl(put, condition).await?,
         Some(_) => client.put_if(PutIfRequest { put: Some(put), condition }).await?,
