@@ -105,12 +105,13 @@ def test_another_process_leads_when_the_leader_hangs(cluster, client):
 def assert_prints_its_comments(code, cluster, python):
     code = code.replace("127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431", cluster.addresses)
     expected = re.findall(r"# prints: (.*)", code)
-    assert "127.0.0.1" not in code and len(expected) > 10
+    assert "127.0.0.1" not in code and len(expected) >= 10
     assert python("-c", code).splitlines() == expected
 
 
-def test_the_code_of_the_manual_prints_what_its_comments_say(python, tmp_path):
-    pages = "".join((REPOSITORY / "docs" / page).read_text() for page in ("choosing.md", "clients/python.md"))
+@pytest.mark.parametrize("names", ["choosing.md clients/python.md", "transactions.md"])
+def test_the_code_of_the_manual_prints_what_its_comments_say(python, tmp_path, names):
+    pages = "".join((REPOSITORY / "docs" / page).read_text() for page in names.split())
     code = "import os; os.environ['MKS_ADDR'] = '127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431'\n"
     code += "".join(re.findall(r"^```python\n(.*?)^```", pages, re.MULTILINE | re.DOTALL))
     with Cluster(tmp_path / "cluster", 1) as cluster:
