@@ -137,8 +137,8 @@ class Committed:
     """A transaction that has taken effect."""
 
     results: tuple[ItemResult, ...] | None
-    """The result of each item, in their order. None if a retry has learned only that the transaction has committed.
-    A transaction without a write always has results."""
+    """The result of each item, in their order. None if a retry has learned only that the transaction has committed,
+    or if the node lacks the memory for large results. A transaction without a write always has results."""
 
 
 Context: TypeAlias = Record | Written | bytes

@@ -82,8 +82,8 @@ export interface ItemResult {
 /** A transaction that has taken effect. */
 export interface Committed {
   /**
-   * The result of each item, in their order. Undefined if a retry has learned only that the transaction has committed.
-   * A transaction without a write always has results.
+   * The result of each item, in their order. Undefined if a retry has learned only that the transaction has committed,
+   * or if the node lacks the memory for large results. A transaction without a write always has results.
    */
   readonly results: readonly ItemResult[] | undefined;
 }

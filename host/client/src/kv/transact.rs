@@ -17,7 +17,7 @@ impl Client {
     /// first written key remembers the transaction for retries, so begin with a key that few others write.
     ///
     /// The response has one result for each item. It has none if a retry has learned only that the transaction has
-    /// committed.
+    /// committed, or if the node lacks the memory for large results. A transaction without a write always has them.
     ///
     /// ```no_run
     /// # async fn example(client: mks_client::Client) -> Result<(), mks_client::Error> {
