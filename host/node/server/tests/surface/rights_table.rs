@@ -4,7 +4,11 @@
 
 use super::access::{Guarded, reason, with_token};
 use super::fake::{FakeNode, key};
-use mks_proto::v1::{BatchIfItem, BatchIfRequest, BatchItem, BatchRequest, DeleteIfRequest, DeleteRequest, GetRequest};
+use mks_proto::v1::transact_item::Action;
+use mks_proto::v1::{
+    BatchIfItem, BatchIfRequest, BatchItem, BatchRequest, DeleteIfRequest, DeleteRequest, GetRequest, TransactItem,
+    TransactRequest,
+};
 use mks_runtime::security::{METHODS, Method, ROUTES};
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -29,6 +33,9 @@ const TABLE: &[(&str, &str)] = &[
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState, Kv/PutStateIfAbsent"),
     ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/ApplyIf, Kv/Touch, Kv/PutKeepingTtl, Kv/ApplyKeepingTtl"),
+    // The rights depend on the items. The call has a put, and the HTTP request has none.
+    ("--W-A", "Kv/Transact"),
+    ("-RWOA", "POST /v1/transaction"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, PATCH /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
@@ -47,7 +54,7 @@ const TABLE: &[(&str, &str)] = &[
     ("---OA", "Backup/Schedule"),
     ("----A", "Backup/Describe, Backup/ReadPlugin, Backup/Pack, Backup/Report"),
     ("----A", "Backup/BeginRestore, Backup/Load, Backup/EndRestore, Backup/RestoreUsers"),
-    ("----A", "Backup/RestoreKeys, Backup/Capacity"),
+    ("----A", "Backup/RestoreKeys, Backup/Capacity, Backup/Snapshot"),
     ("----A", "PUT /v1/admin/keyspaces/default, DELETE /v1/admin/keyspaces/default"),
     ("-----", "Kv/Unlisted, Peer/Control"),
 ];
@@ -90,6 +97,11 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let item = Some(BatchItem { key: key("k"), ..BatchItem::default() });
             let items = vec![BatchIfItem { item, condition: None }];
             call(node, token, path, BatchIfRequest { items, options: None }).await
+        }
+        Some("Transact") => {
+            let items =
+                vec![TransactItem { key: key("k"), action: Some(Action::Put("v".into())), ..Default::default() }];
+            call(node, token, path, TransactRequest { items, options: None }).await
         }
         // A `DeleteIfRequest` with only a key is valid for each method whose field 1 is a write.
         Some("PutIf" | "DeleteIf" | "PutKeepingTtl" | "ApplyAndView" | "ApplyIf" | "ApplyKeepingTtl") => {

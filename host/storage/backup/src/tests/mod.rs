@@ -16,4 +16,5 @@ mod large;
 mod resuming;
 mod retention;
 mod s3;
+mod snapshots;
 mod targets;
