@@ -25,7 +25,7 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cluster::{
     compact, doctor, epoch, keygen, keyspace, moves, node, recover, region, repair, ring, scrub, status, storage,
 };
-use data::{batch, delete, list, lock, put_get, touch, typed, watch};
+use data::{batch, delete, list, lock, put_get, touch, txn, typed, watch};
 use flags::Invocation;
 use mks_client::Client;
 use mks_proto::NEW_SESSION;
@@ -141,6 +141,8 @@ enum Command {
     Restore(Box<backup::RestoreArgs>),
     /// Put and delete many keys, from JSON lines
     Batch(batch::BatchArgs),
+    /// Change or read several keys at one instant, from JSON lines
+    Txn(txn::TxnArgs),
     /// Change a value with an operation of the keyspace's data type
     Apply(typed::ApplyArgs),
     /// Query a value through the keyspace's data type
@@ -330,6 +332,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Import(args) => import::import(client, &args, output).await,
         Command::Backup(command) => backup::backup(client, &command, output).await,
         Command::Restore(args) => backup::restore(client, &args, output).await,
+        Command::Txn(args) => txn::txn(client, &args, output).await,
         Command::Batch(args) => batch::batch(client, &args, output).await,
         Command::Apply(args) => typed::apply(client, &args, output).await,
         Command::View(args) => typed::view(client, &args, output).await,

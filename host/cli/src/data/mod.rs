@@ -8,5 +8,6 @@ pub(crate) mod touch;
 pub(crate) mod lock;
 pub(crate) mod typed;
 pub(crate) mod batch;
+pub(crate) mod txn;
 pub(crate) mod list;
 pub(crate) mod watch;

@@ -36,8 +36,10 @@ const OFFLINE: [&str; 26] = [
     "storage rebuild",
 ];
 /// The commands whose requests carry a session token.
-const WITH_SESSION: [&str; 13] =
-    ["put", "get", "del", "touch", "range", "list", "export", "import", "batch", "apply", "view", "counter", "set"];
+const WITH_SESSION: [&str; 14] = [
+    "put", "get", "del", "touch", "range", "list", "export", "import", "batch", "txn", "apply", "view", "counter",
+    "set",
+];
 /// The commands whose output has a format of its own.
 const WITHOUT_JSON: [&str; 4] = ["start", "config example", "completions", "man"];
 /// The commands that make a request id for each of their writes. They refuse the user's.

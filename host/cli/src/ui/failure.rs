@@ -197,6 +197,9 @@ pub(crate) fn detail_json(detail: &ErrorDetail) -> Value {
             })
         });
     }
+    if let Some(item) = detail.item {
+        json["item"] = item.into();
+    }
     json
 }
 

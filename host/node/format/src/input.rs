@@ -7,6 +7,8 @@
 //!
 //! A field holds text. With the suffix `_base64`, it holds any bytes.
 
+pub mod transaction;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -82,18 +84,27 @@ pub fn write(text: &str, keyspace: &str) -> Result<BatchIfItem, String> {
     let sort_key = either(write.sort, write.sort_base64, "sort")?.unwrap_or_default();
     let context = write.context.map(|text| context_text::from_text(text.as_bytes())).transpose();
     let context = context.map_err(|error| error.to_string())?.unwrap_or_default();
-    let when = match (write.if_absent, write.if_present, write.if_revision) {
-        (None, None, None) => None,
-        (Some(true), None, None) => Some(When::Absent(true)),
-        (None, Some(true), None) => Some(When::Present(true)),
+    let key = Some(Key { keyspace: keyspace.to_owned(), partition_key, sort_key });
+    let item = Some(BatchItem { key, value, context, expires_ms: write.expires_ms.map(|ms| ms.0) });
+    Ok(BatchIfItem { item, condition: condition(write.if_absent, write.if_present, write.if_revision)? })
+}
+
+/// Parses the fields `if_absent`, `if_present` and `if_revision`.
+fn condition(
+    absent: Option<bool>,
+    present: Option<bool>,
+    revision: Option<String>,
+) -> Result<Option<Condition>, String> {
+    let when = match (absent, present, revision) {
+        (None, None, None) => return Ok(None),
+        (Some(true), None, None) => When::Absent(true),
+        (None, Some(true), None) => When::Present(true),
         (None, None, Some(text)) => {
-            Some(When::Revision(text.parse().map_err(|_| "\"if_revision\" is not the revision of a read")?))
+            When::Revision(text.parse().map_err(|_| "\"if_revision\" is not the revision of a read")?)
         }
         _ => return Err("a condition is one of \"if_absent\": true, \"if_present\": true and \"if_revision\"".into()),
     };
-    let key = Some(Key { keyspace: keyspace.to_owned(), partition_key, sort_key });
-    let item = Some(BatchItem { key, value, context, expires_ms: write.expires_ms.map(|ms| ms.0) });
-    Ok(BatchIfItem { item, condition: when.map(|when| Condition { when: Some(when) }) })
+    Ok(Some(Condition { when: Some(when) }))
 }
 
 /// Parses a key: a string with the partition key, or an object like `{"key": "user:1", "sort": "2026"}`.

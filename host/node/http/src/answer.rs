@@ -48,6 +48,8 @@ pub(super) struct Refusal {
     /// For a failed condition: the key's current version. `None` if the key is absent.
     current: Option<Box<Version>>,
     value_omitted: bool,
+    /// The position of the item of a transaction that has caused the error.
+    item: Option<u8>,
 }
 
 impl Refusal {
@@ -64,6 +66,7 @@ impl Refusal {
             session: Bytes::new(),
             current: None,
             value_omitted: false,
+            item: None,
         }
     }
 
@@ -87,6 +90,9 @@ impl Refusal {
         if self.reason == Reason::ConditionFailed.word() {
             error["current"] = self.current.as_ref().map(|current| current_json(current, self.value_omitted)).into();
             error["value_omitted"] = self.value_omitted.into();
+        }
+        if let Some(item) = self.item {
+            error["item"] = item.into();
         }
         json!({ "error": error })
     }
@@ -128,6 +134,7 @@ impl From<Fault> for Refusal {
             session: fault.session,
             current: fault.current,
             value_omitted: fault.value_omitted,
+            item: fault.item,
         }
     }
 }

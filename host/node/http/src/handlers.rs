@@ -5,6 +5,7 @@ pub(super) mod screen;
 pub(super) mod typed;
 pub(super) mod documents;
 pub(super) mod batches;
+pub(super) mod transaction;
 pub(super) mod lists;
 mod calls;
 mod browse;

@@ -26,7 +26,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get, post, put};
 use axum::{Extension, Router};
 use events::WATCH_ROUTE;
-use handlers::{account, admin, batches, documents, keys, keyspaces, lists, screen, typed, ui};
+use handlers::{account, admin, batches, documents, keys, keyspaces, lists, screen, transaction, typed, ui};
 use hosts::{KnownHosts, UnknownHost};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -179,6 +179,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         ("/v1/keyspaces/{keyspace}/get", post(batches::get)),
         ("/v1/keyspaces/{keyspace}/batch", post(batches::write)),
+        (transaction::ROUTE, post(transaction::transact)),
         (keys::APPLY_ROUTE, post(documents::apply)),
         ("/v1/keyspaces/{keyspace}/view/{key}", get(typed::view)),
         ("/v1/keyspaces/{keyspace}/state/{key}", put(typed::put_state)),
@@ -303,7 +304,7 @@ async fn wrong_method(route: &str, State(handle): State<Handle>, method: Method,
         "/set" => "GET, POST",
         "keys/{key}" => "GET, HEAD, PUT, PATCH, DELETE",
         "range/{key}" => "GET, HEAD, DELETE",
-        "get" | "batch" | "apply/{key}" | "touch/{key}" => "POST",
+        "get" | "batch" | "apply/{key}" | "touch/{key}" | transaction::ROUTE => "POST",
         "/v1/login" | "/v1/logout" | "/v1/account/password" | "/v1/account/tokens" => "POST",
         "state/{key}" => "PUT",
         keyspaces::ROUTE => "PUT, DELETE",

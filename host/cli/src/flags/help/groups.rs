@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Run nodes", &["demo", "start", "config", "keygen"]),
     ("One key", &["put", "get", "del", "touch", "lock"]),
-    ("Many keys", &["list", "range", "watch", "batch", "import", "export"]),
+    ("Many keys", &["list", "range", "watch", "batch", "txn", "import", "export"]),
     ("Data types", &["counter", "set", "apply", "view"]),
     ("Keyspaces and their rules", &["keyspace", "plugin"]),
     ("Inspect a cluster", &["status", "doctor", "ring", "moves", "epoch", "bench"]),

@@ -101,7 +101,7 @@ pub(super) fn builtin_type<'a>(handle: &'a Handle, keyspace: &str) -> Option<&'a
 }
 
 /// Refuses an operation that relies on a header to count only once.
-fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<(), Fault> {
+pub(super) fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<(), Fault> {
     let has_key = ["idempotency-key", "x-idempotency-key"].iter().any(|name| headers.contains_key(*name));
     if has_key && options.request_id.is_empty() {
         return Err(Fault::invalid(

@@ -180,6 +180,7 @@ pub static ROUTES: &[Method] = &[
     route("/v1/keyspaces/{keyspace}/watch", &["/mks.v1.Kv/Watch"]),
     route("/v1/keyspaces/{keyspace}/get", &["/mks.v1.Kv/GetMany"]),
     route("/v1/keyspaces/{keyspace}/batch", &["/mks.v1.Kv/Batch", "/mks.v1.Kv/BatchIf"]),
+    route("/v1/transaction", &["/mks.v1.Kv/Transact"]),
     route(
         "/v1/keyspaces/{keyspace}/apply/{key}",
         &["/mks.v1.Kv/Apply", "/mks.v1.Kv/ApplyAndView", "/mks.v1.Kv/ApplyIf", "/mks.v1.Kv/ApplyKeepingTtl"],
