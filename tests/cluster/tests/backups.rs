@@ -19,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 /// Starts a cluster with 2^`partition_bits` partitions. Few partitions keep a backup short.
-fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
+pub(crate) fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
     Cluster::empty().formed(count, |_, usual| NodeSetup { partition_bits: Some(partition_bits), ..setup(usual) })
 }
 

@@ -28,35 +28,63 @@ struct RangeRequest {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeResponse {
-    #[prost(uint64, tag = "4")]
-    count: u64,
+    #[prost(message, repeated, tag = "2")]
+    pairs: Vec<Pair>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Pair {
+    #[prost(string, tag = "1")]
+    pub(crate) key: String,
+    /// The revision of the key's last change. Zero if it is absent.
+    #[prost(uint64, tag = "3")]
+    pub(crate) changed: u64,
+    #[prost(string, tag = "5")]
+    pub(crate) value: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct TxnRequest {
-    #[prost(message, required, tag = "1")]
-    compare: Compare,
-    #[prost(message, required, tag = "2")]
-    success: RequestOp,
+    #[prost(message, repeated, tag = "1")]
+    compare: Vec<Compare>,
+    #[prost(message, repeated, tag = "2")]
+    success: Vec<RequestOp>,
 }
 
-/// With the defaults of its other fields, it holds if the key's version is 0: the key is absent.
+/// It holds if the key's last change has this revision.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Compare {
+    #[prost(uint32, tag = "2")]
+    target: u32,
     #[prost(string, tag = "3")]
     key: String,
+    #[prost(uint64, optional, tag = "6")]
+    changed: Option<u64>,
 }
+
+/// The target of a comparison with the revision of the last change.
+const MOD: u32 = 2;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct RequestOp {
-    #[prost(message, required, tag = "2")]
-    put: PutRequest,
+    #[prost(message, optional, tag = "1")]
+    range: Option<RangeRequest>,
+    #[prost(message, optional, tag = "2")]
+    put: Option<PutRequest>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct TxnResponse {
     #[prost(bool, tag = "2")]
     succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ResponseOp {
+    #[prost(message, required, tag = "1")]
+    range: RangeResponse,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -89,17 +117,35 @@ pub(crate) async fn put(channel: Channel, key: String, value: String) -> Result<
 }
 
 pub(crate) async fn put_if_absent(channel: Channel, key: String, value: String) -> Result<(), Status> {
-    let compare = Compare { key: key.clone() };
-    let request = TxnRequest { compare, success: RequestOp { put: PutRequest { key, value } } };
+    let is_stored = put_if_unchanged(channel, vec![Pair { key, changed: 0, value }]).await?;
+    if is_stored { Ok(()) } else { Err(Status::failed_precondition("the key exists")) }
+}
+
+/// Stores all pairs in one transaction. Returns false, and stores none, if a key has another revision than its pair.
+pub(crate) async fn put_if_unchanged(channel: Channel, pairs: Vec<Pair>) -> Result<bool, Status> {
+    let parts = |Pair { key, changed, value }| {
+        let compare = Compare { target: MOD, key: key.clone(), changed: Some(changed) };
+        (compare, RequestOp { range: None, put: Some(PutRequest { key, value }) })
+    };
+    let (compare, success) = pairs.into_iter().map(parts).unzip();
+    let response: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", TxnRequest { compare, success }).await?;
+    Ok(response.succeeded)
+}
+
+/// Reads keys in one transaction.
+pub(crate) async fn read_together(channel: Channel, keys: &[String]) -> Result<Vec<Pair>, Status> {
+    let range = |key: &String| RangeRequest { key: key.clone(), range_end: String::new() };
+    let success = keys.iter().map(|key| RequestOp { range: Some(range(key)), put: None }).collect();
+    let request = TxnRequest { compare: Vec::new(), success };
     let response: TxnResponse = call(channel, "/etcdserverpb.KV/Txn", request).await?;
-    if response.succeeded { Ok(()) } else { Err(Status::failed_precondition("the key exists")) }
+    Ok(response.responses.into_iter().flat_map(|response| response.range.pairs).collect())
 }
 
 /// Reads `key`, or with an `end` the keys from `key` to before `end`. Fails if there is none.
 pub(crate) async fn read(channel: Channel, key: String, end: Option<String>) -> Result<(), Status> {
     let request = RangeRequest { key, range_end: end.unwrap_or_default() };
     let response: RangeResponse = call(channel, "/etcdserverpb.KV/Range", request).await?;
-    if response.count > 0 { Ok(()) } else { Err(Status::not_found("no such key")) }
+    if response.pairs.is_empty() { Err(Status::not_found("no such key")) } else { Ok(()) }
 }
 
 pub(crate) fn is_installed() -> bool {

@@ -86,6 +86,7 @@ mod slow_nodes;
 mod space;
 mod stalls;
 mod storage_shadow;
+mod transactions;
 mod tutorial;
 mod disasters;
 mod upgrades;

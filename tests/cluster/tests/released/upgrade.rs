@@ -13,7 +13,7 @@ use crate::bitcask::{Overwrites, segments};
 use crate::browsing::versions;
 use crate::regions::keys::wait_readable;
 use crate::regions::layout::{self, EU, Layout, US};
-use mks_client::{Client, if_absent, key, put_if_request};
+use mks_client::{Client, Error, if_absent, key, put_if_request, put_item};
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
     Cluster, Load, LwwWorkload, Node, NodeSetup, SMALL_BITCASK, TextClient as _, curl, metric_sum, mks_at, mks_binary,
@@ -160,6 +160,19 @@ async fn old_cluster(old: &Path) -> (Cluster, Vec<Answer>) {
     (cluster, answers)
 }
 
+/// A node of the release would not understand an intent, so no node may store one while such a node is a member.
+async fn assert_transactions_wait_for_all_nodes(cluster: &Cluster, old_nodes: &[u64]) {
+    if old_nodes.is_empty() {
+        crate::inspectors::wait_latest_level(cluster).await;
+    }
+    for client in IDS.map(|id| cluster.node(id).client()) {
+        let sent = client.transact(["first", "second"].map(|name| put_item(key(STRONG, name), "both")).into()).await;
+        assert_eq!(sent.is_ok(), old_nodes.is_empty(), "{sent:?}");
+        assert!(!sent.as_ref().is_err_and(Error::may_have_happened), "{sent:?}");
+        assert_eq!(client.get_text_in(STRONG, "second").await.unwrap().is_some(), old_nodes.is_empty());
+    }
+}
+
 async fn assert_upgrades(order: [u64; 3]) {
     let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
     let (mut cluster, before) = old_cluster(&old).await;
@@ -187,6 +200,7 @@ async fn assert_upgrades(order: [u64; 3]) {
         if old_nodes.is_empty() {
             everyday::assert_served(&cluster).await;
         }
+        assert_transactions_wait_for_all_nodes(&cluster, old_nodes).await;
         assert_backups_work(&cluster, &old, stage);
     }
     increments.assert_exact(&clients[0]).await;
