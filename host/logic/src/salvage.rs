@@ -13,6 +13,7 @@ mod tests;
 
 use crate::cluster::ring::PARTITION_BITS_MAX;
 use crate::cluster::{Entry, RebuildChange, RebuildScope, State};
+use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{Key, NodeId, PartitionId};
 use crate::model::record::{DecodeError, Record};
 use crate::model::version::Version;
@@ -255,6 +256,11 @@ impl TableCopy<'_> {
         let unreadable = readable::read(old, Table::Records, &[], &mut |key, value| {
             match Record::decode(&Bytes::copy_from_slice(value)) {
                 Err(DecodeError::Damaged | DecodeError::Malformed) => _ = lost.insert(PartitionId(partition_of(key))),
+                // The first purge builds a lost index again, but a starting node must find these records before.
+                Ok(record) if record.has_holds() => {
+                    self.batch.extend(PurgeEntries::of(&record).puts(key));
+                    self.put(Table::Records, key, value)?;
+                }
                 Ok(_) | Err(DecodeError::FutureFormat(_)) => self.put(Table::Records, key, value)?,
             }
             Ok(())

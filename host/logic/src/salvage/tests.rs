@@ -1,8 +1,11 @@
 use super::*;
 use crate::cluster::{LEVEL, Watermark};
+use crate::model::holds::{Holds, Note};
 use crate::model::id::{Epoch, Incarnation};
 use crate::model::time::Hlc;
+use crate::model::trail::Trail;
 use crate::port::Visit;
+use crate::replica::load_unsettled;
 use crate::testing::{Disk, formed, key, version};
 
 /// A store whose scans fail at the entries with these keys.
@@ -95,6 +98,18 @@ fn damage_in_the_epoch_log_leaves_only_the_records() {
         assert_eq!((salvage.scope, salvage.condition), (RebuildScope::Everything, condition));
         assert_eq!((record_keys(&new), new.get(Table::Log, b"v").unwrap()), (keys.clone(), None));
     }
+}
+
+#[test]
+fn a_store_that_has_lost_its_indexes_still_lists_its_unsettled_keys() {
+    let (disk, bits) = (Disk::default(), formed(3, (3, 2, 2)).partition_bits);
+    let note = Note { number: Hlc(1), id: 1, snapshot: Epoch(0), others: Vec::new() };
+    let mut trail = Trail::default();
+    trail.replace_holds(Holds { notes: alloc::vec![note], ..Holds::default() });
+    let pivot = Version { trail: Some(trail.into()), ..version(1, 1, Hlc(1), Some("value")) };
+    put(&disk, Table::Records, &key("pivot").engine_key(bits), Record::of(pivot.clone()).encode());
+    let (new, _) = copied(&disk, Condition::Outdated);
+    assert_eq!(load_unsettled(&new, bits).unwrap(), [(key("pivot"), pivot)]);
 }
 
 #[test]
