@@ -1,10 +1,13 @@
 use super::*;
+use crate::model::holds::Age;
 use crate::model::id::Epoch;
 use crate::model::record::Record;
 use crate::model::trail::{ANSWER_BYTES_MAX, TRAIL_MAX};
 use crate::protocol::job::Sight;
 use crate::protocol::message::Purged;
+use crate::protocol::transaction::{RefusedItem, StepOutcome, TransactionStep};
 use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -286,4 +289,29 @@ fn an_operation_whose_answer_is_too_long_to_keep_is_not_applied() {
     let decision = History::new().round([asking(1, &"a".repeat(ANSWER_BYTES_MAX))]);
     assert!(matches!(&decision.results[0], Decided::NotApplied(TypeError::Refused(why)) if why.contains("at most 64")));
     assert!(!decision.is_change && decision.version.is_tombstone());
+}
+
+/// The first step of a transaction whose pivot gets `command`.
+fn staging(command: Command) -> Command {
+    let age = Age { began_ms: NOW_MS, id: command.id };
+    let stage = TransactionStep::Stage { attempt: None, age, patience_ms: 0, position: 0 };
+    Command { step: Some(Box::new(stage)), ..command }
+}
+
+#[test]
+fn a_retry_that_shares_an_intent_gets_the_expiry_of_that() {
+    let mut history = History::new();
+    let first = history.run(staging(Command { expires_ms: NOW_MS + 50, ..put(1, None) }));
+    assert_eq!(history.run(retry(staging(Command { expires_ms: NOW_MS + 99, ..put(1, None) }))), first);
+}
+
+#[test]
+fn a_retry_that_a_new_validator_refuses_aborts_the_intent_that_it_shares() {
+    let (mut history, first) = (History::new(), staging(command(1, Action::Apply("a".into()))));
+    history.run(first.clone());
+    let Decision { version, results, .. } =
+        history.round([retry(Command { validator: Some(TALLY_PLUGIN), ..first.clone() })]);
+    assert!(results[0].is_rejection() && version.holds().is_empty(), "{results:?}");
+    let refused = StepOutcome::Refused(RefusedItem { position: 0, by_condition: false });
+    assert_eq!(history.run(first), Decided::Stepped(Box::new(refused)));
 }

@@ -120,10 +120,17 @@ impl Register<'_> {
         if decides && let Some(earlier) = self.earlier_outcome(command.id) {
             return Ok(earlier);
         }
-        // A retry shares the pivot's intent of its request. Nothing has changed since that was stored.
+        // A retry shares the pivot's intent of its request. Only plugins and time may have changed since.
         let is_own = |held: &&Intent| if is_pivot { held.age.id == command.id } else { held.attempt == intent.attempt };
-        if let Some(&Intent { number, snapshot, .. }) = self.holds.intent.as_ref().filter(is_own) {
-            let (result, _) = self.evaluate_item(command, number)?;
+        if let Some(Intent { number, snapshot, write, .. }) = self.holds.intent.as_ref().filter(is_own).cloned() {
+            let (mut result, _) = self.evaluate_item(command, number).inspect_err(|failure| {
+                // The other copy must not commit after this one was refused.
+                if decides && failure.is_rejection() {
+                    self.abort(number, Some((command.arrival, RefusedItem { position, by_condition: false })));
+                    self.is_change = true;
+                }
+            })?;
+            result.expires_ms = write.map_or(result.expires_ms, |content| content.expires_ms);
             return Ok(StepOutcome::Staged { result, number, snapshot: snapshot.max(intent.snapshot) });
         }
         self.check_free()?;
