@@ -6,7 +6,7 @@ use crate::model::id::{Epoch, Key};
 use crate::model::time::{Hlc, MonoUs};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::{OpError, WriteEffect};
-use crate::protocol::transaction::{
+use crate::protocol::operation::transaction::{
     ItemResult, KeyStep, RESULT_BYTES_MAX, RefusedItem, StepOutcome, Stepped, Transacted, TransactionItem,
     TransactionStep,
 };

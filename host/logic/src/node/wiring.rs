@@ -2,7 +2,6 @@
 //!
 //! Each `with_` method calls one subsystem, and shows all else that this subsystem can read or change.
 
-use super::requests::transaction::Settler;
 use super::shared::context::{NodeContext, context};
 use super::shared::jobs::JobFor;
 use super::shared::view::NodeView;
@@ -225,7 +224,7 @@ impl Node {
                 self.with_proposer(step, |proposer, cx, neighbors| proposer.wake(cx, neighbors, key))
             }
             RoundAction::KeepWaiting(tag) => self.keep_waiting(step, tag),
-            RoundAction::Settle { key, attempt } => self.settle(step, key, attempt, Settler::Proposer),
+            RoundAction::Settle { key, attempt } => self.settle_for_waiters(step, key, attempt),
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::model::id::{KeyspaceId, NodeId};
 use crate::model::trail::TRAIL_MAX;
 use crate::model::version::Version;
 use crate::port::{InspectError, TypeError};
-use crate::protocol::transaction::RefusedItem;
+use crate::protocol::operation::transaction::RefusedItem;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -7,7 +7,6 @@ pub mod pack;
 pub mod reach;
 pub mod session;
 pub mod watch;
-pub mod transaction;
 pub mod operation;
 pub mod error;
 pub mod request;

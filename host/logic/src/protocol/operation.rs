@@ -4,13 +4,15 @@
 //! [`Operation`] themselves. No `match` in this module has a wildcard arm. So a new operation compiles only when all
 //! its properties are defined.
 
+pub mod transaction;
+
 use crate::cluster::access::Right;
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
+use crate::protocol::operation::transaction::{KeyStep, TransactionItem, TransactionStep};
 use crate::protocol::pack::Pack;
 use crate::protocol::page::{Listing, Span};
-use crate::protocol::transaction::{KeyStep, TransactionItem, TransactionStep};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

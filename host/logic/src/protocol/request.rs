@@ -8,6 +8,7 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Durability, ResolverHash};
 use crate::protocol::error::{MissedQuorum, OpError};
+use crate::protocol::operation::transaction::{ItemAction, TransactionItem};
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::page::Filter;
 use crate::protocol::reach::Reach;
@@ -200,5 +201,23 @@ impl Request {
         let regions = owners.len() / at_home.old.len().max(1);
         let needed = quorum.saturating_mul(regions.max(1) as u8);
         OpError::Timeout { write, acks: 0, needed, owners: owners.len() as u8, hints: 0, missed: MissedQuorum::Unknown }
+    }
+}
+
+impl TransactionItem {
+    /// The single request that does the same, apart from the condition of a read. `None` for a mere check.
+    #[must_use]
+    pub fn single_request(&self) -> Option<Request> {
+        let (key, mut question) = (self.key.clone(), self.question.clone());
+        let operation = match self.action.clone() {
+            ItemAction::Check => Operation::View { key, query: question.take()? },
+            ItemAction::Get => Operation::Get { key },
+            ItemAction::Put(value) => Operation::Put { key, value },
+            ItemAction::Delete => Operation::Delete { key },
+            ItemAction::Apply(operation) => Operation::Apply { key, operation },
+        };
+        let Self { ttl_ms, expires_ms, keeps_ttl, .. } = *self;
+        let condition = self.condition.filter(|_| self.writes());
+        Some(Request { condition, question, ttl_ms, expires_ms, keeps_ttl, ..Request::new(operation) })
     }
 }

@@ -17,7 +17,6 @@ pub mod moves;
 pub mod purge;
 pub mod bound;
 mod decide;
-mod unsettled;
 mod run;
 
 pub use decide::{TypePlugins, decide};
@@ -27,5 +26,5 @@ pub use merge::{
 };
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};
+pub use read::unsettled::load_unsettled;
 pub use read::{find, find_cached, refusal};
-pub use unsettled::load_unsettled;

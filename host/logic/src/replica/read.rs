@@ -1,5 +1,7 @@
 //! Reads one record, its digest or the receipt of a write from this node's store.
 
+pub(super) mod unsettled;
+
 use super::ports::{MetaCache, Ports};
 use crate::index::metadata::RecordMeta;
 use crate::index::receipt::{self, Receipt};

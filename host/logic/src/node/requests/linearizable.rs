@@ -9,8 +9,7 @@
 
 mod attempts;
 mod queue;
-
-pub(super) use queue::transaction_id;
+pub(crate) mod transaction;
 
 use super::plugin::PluginCall;
 use crate::cluster::{Keyspace, Owners};

@@ -14,7 +14,6 @@ pub(crate) mod list;
 pub(crate) mod forward;
 pub(crate) mod pack;
 pub(crate) mod linearizable;
-pub(crate) mod transaction;
 pub(crate) mod operations;
 pub(crate) mod dispatch;
 pub(crate) mod watch;

@@ -9,7 +9,7 @@ use crate::model::version::Version;
 use crate::port::{ResolverHash, TypeError};
 use crate::protocol::message::Purged;
 use crate::protocol::operation::Condition;
-use crate::protocol::transaction::{StepOutcome, TransactionStep};
+use crate::protocol::operation::transaction::{StepOutcome, TransactionStep};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -5,7 +5,7 @@ use crate::model::record::Record;
 use crate::model::trail::{ANSWER_BYTES_MAX, TRAIL_MAX};
 use crate::protocol::job::Sight;
 use crate::protocol::message::Purged;
-use crate::protocol::transaction::{RefusedItem, StepOutcome, TransactionStep};
+use crate::protocol::operation::transaction::{RefusedItem, StepOutcome, TransactionStep};
 use crate::testing::{Prefixes, TALLY_PLUGIN, Tallies, key};
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -9,7 +9,7 @@ use crate::model::time::Hlc;
 use crate::model::trail::{Arrival, Attempt, Trail, TrailEntry};
 use crate::model::version::{Version, value_digest};
 use crate::protocol::job::{Action, Blocker, Command, Decided, Sight};
-use crate::protocol::transaction::{ItemResult, RefusedItem, StepOutcome, TransactionStep};
+use crate::protocol::operation::transaction::{ItemResult, RefusedItem, StepOutcome, TransactionStep};
 use alloc::boxed::Box;
 use bytes::Bytes;
 

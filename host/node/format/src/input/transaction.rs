@@ -8,7 +8,7 @@
 use super::{WholeNumber, condition, either, elements, object};
 use crate::fault::{Fault, Reason};
 use crate::items;
-use mks_logic::protocol::transaction::{BYTES_MAX, ITEMS_MAX};
+use mks_logic::protocol::operation::transaction::{BYTES_MAX, ITEMS_MAX};
 use mks_proto::v1::transact_item::Action;
 use mks_proto::v1::{Key, TransactItem, TransactResult};
 use serde::Deserialize;

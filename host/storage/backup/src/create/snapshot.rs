@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How often a backup renews its snapshot.
 const RENEW_EVERY: Duration = Duration::from_millis(SNAPSHOT_LEASE_MS / 12);
-/// How long a backup waits for a leader of the epoch log. In a disaster, a backup without a snapshot is better than none.
+/// How long a backup waits for a leader of the epoch log. In a disaster, one without a snapshot is better than none.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
 
 impl<S: BackupSource> PartitionCopier<'_, S> {

@@ -1,5 +1,7 @@
 //! What a backup holds, and what the next one sends.
 
+mod snapshots;
+
 use super::cluster::scheduled;
 use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, ORDERS, SMALL, definition, named, noise, records_of};
 use super::stores::{assert_is_tidy, failure, files_in, in_folder, in_memory, scratch};

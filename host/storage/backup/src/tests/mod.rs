@@ -16,5 +16,4 @@ mod large;
 mod resuming;
 mod retention;
 mod s3;
-mod snapshots;
 mod targets;

@@ -9,9 +9,9 @@ use crate::node::subsystems::proposer::QueuedCommand;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Action, Command, Sight};
+use crate::protocol::operation::transaction::{ItemAction, KeyStep, TransactionItem, TransactionStep};
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::request::Request;
-use crate::protocol::transaction::{ItemAction, KeyStep, TransactionItem, TransactionStep};
 use alloc::boxed::Box;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -42,7 +42,7 @@ fn write_id(request_id: u128, request: &Request, key: &Key, action: &Action) -> 
 }
 
 /// Identifies a transaction across its attempts, as [`write_id`] does a write.
-pub(in crate::node) fn transaction_id(request_id: u128, items: &[TransactionItem]) -> u64 {
+pub(super) fn transaction_id(request_id: u128, items: &[TransactionItem]) -> u64 {
     items.iter().fold(0, |earlier: u64, item| {
         let kind = match item.action {
             ItemAction::Check | ItemAction::Get => 5,

@@ -16,7 +16,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Action, Command, Decided};
 use crate::protocol::message::Tag;
-use crate::protocol::transaction::Stepped;
+use crate::protocol::operation::transaction::Stepped;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 

@@ -14,7 +14,7 @@ use crate::node::{Op, OpKind};
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Blocker, Command, Decided, Sight};
 use crate::protocol::message::Tag;
-use crate::protocol::transaction::TransactionStep;
+use crate::protocol::operation::transaction::TransactionStep;
 use alloc::vec::Vec;
 
 /// How often a proposer looks at a key whose requests wait, in microseconds.

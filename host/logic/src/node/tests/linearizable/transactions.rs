@@ -12,10 +12,10 @@ use crate::port::{Read as _, Table};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Input, Ticket};
+use crate::protocol::operation::transaction::{ITEMS_MAX, ItemAction, ItemResult, TransactionItem};
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::pack::Pack;
 use crate::protocol::request::Request;
-use crate::protocol::transaction::{ITEMS_MAX, ItemAction, ItemResult, TransactionItem};
 use crate::testing::{PARTITION_BITS, key};
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 use super::EventLoop;
 use crate::observe::trace::Steps;
 use crate::service::status;
-use crate::service::status::transactions::STUCK_AFTER_US;
+use crate::service::status::waits::transactions::STUCK_AFTER_US;
 use crate::service::view::{NodeView, PeerView, ScrubView};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Input;

@@ -19,7 +19,7 @@ use mks_format::version::{revision_number, version_message};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::transaction::ItemResult;
+use mks_logic::protocol::operation::transaction::ItemResult;
 use mks_proto::v1::{
     ApplyResponse, BatchResponse, BatchResult, GetResponse, GetResult, SessionResult, TransactResponse, TransactResult,
     ViewResponse, WriteResponse, batch_result, get_result, session_result,

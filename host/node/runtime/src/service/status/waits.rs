@@ -1,6 +1,7 @@
-//! Reports what a membership change or tombstone GC is waiting for, and on which nodes.
+//! Reports what a membership change, tombstone GC or a transaction is waiting for, and on which nodes.
 
 pub(super) mod gc;
+pub(crate) mod transactions;
 
 use super::nodes::advice_if_lost;
 use crate::service::handle::Handle;

@@ -5,7 +5,7 @@ use mks_logic::model::holds::{Age, AttemptId, Note};
 use mks_logic::model::id::Epoch;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
-use mks_logic::protocol::transaction::{
+use mks_logic::protocol::operation::transaction::{
     ItemAction, ItemResult, KeyStep, RefusedItem, StepOutcome, Stepped, TransactionItem, TransactionStep,
 };
 use mks_proto::v1::forwarded_step::{Action as WireAction, Condition as WireCondition, Step as WireStep};

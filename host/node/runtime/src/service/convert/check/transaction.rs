@@ -5,9 +5,9 @@ use super::{Checker, check_retry};
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Keyspace, TRANSACTION_LEVEL};
 use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::operation::transaction::{ITEMS_MAX, ItemAction, TransactionItem};
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::request::Request;
-use mks_logic::protocol::transaction::{ITEMS_MAX, ItemAction, TransactionItem};
 use mks_proto::v1::{self, transact_item::Action};
 
 impl<'a> Checker<'a> {

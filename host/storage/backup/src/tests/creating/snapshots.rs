@@ -1,7 +1,7 @@
 //! The snapshot that keeps transactions whole is open exactly while a backup reads.
 
-use super::cluster::Cluster;
-use super::stores::{failure, in_memory};
+use crate::tests::cluster::Cluster;
+use crate::tests::stores::{failure, in_memory};
 use crate::{ErrorKind, SnapshotCall, SourceError, StoredKind};
 use mks_logic::cluster::TRANSACTION_LEVEL;
 

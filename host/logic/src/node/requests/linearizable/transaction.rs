@@ -12,8 +12,8 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
+use crate::protocol::operation::transaction::{KeyStep, StepOutcome, Stepped, TransactionItem, TransactionStep};
 use crate::protocol::request::Request;
-use crate::protocol::transaction::{KeyStep, StepOutcome, Stepped, TransactionItem, TransactionStep};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -53,7 +53,7 @@ enum Purpose {
 
 /// Who has found the attempt that this node settles.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Settler {
+enum Settler {
     /// Requests wait for it here. So this node frees their key itself, and they are next.
     Proposer,
     Owner,
@@ -75,7 +75,7 @@ impl Node {
         let unknown = self.unknown_outcome(&request);
         let Operation::Transaction { items } = &mut request.operation else { return impossible() };
         let items = core::mem::take(items);
-        let id = super::linearizable::transaction_id(request.request_id.unwrap_or_default(), &items);
+        let id = super::queue::transaction_id(request.request_id.unwrap_or_default(), &items);
         let age = Age { began_ms: self.view.cluster_time(step.now).unix_ms(), id };
         let patience_ms = PATIENCE_MIN_MS + ROUND_TRIPS * self.round_trip_us(step, &items) / 1_000;
         let purpose = Purpose::Coordinate { client: Some(client), request: Box::new(request) };
@@ -93,12 +93,17 @@ impl Node {
     }
 
     /// Aborts an attempt that holds `key`, or finishes it if it has committed.
-    pub(crate) fn settle(&mut self, step: &mut Step<'_>, key: Key, attempt: AttemptId, by: Settler) {
+    fn settle(&mut self, step: &mut Step<'_>, key: Key, attempt: AttemptId, by: Settler) {
         let found = (key.clone(), attempt.clone());
         if self.transactions.settling.insert(found.clone()) {
             self.stats.transactions.settlements += 1;
             self.run_transaction(step, Transaction::settling(attempt, key), Purpose::Settle { found, by });
         }
+    }
+
+    /// Settles an attempt for which requests wait in this node's proposer.
+    pub(crate) fn settle_for_waiters(&mut self, step: &mut Step<'_>, key: Key, attempt: AttemptId) {
+        self.settle(step, key, attempt, Settler::Proposer);
     }
 
     /// Settles the attempts that have stayed on this node's own records for too long.

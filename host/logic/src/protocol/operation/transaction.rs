@@ -3,8 +3,7 @@
 use crate::model::holds::{Age, AttemptId, Note};
 use crate::model::id::{Epoch, Key};
 use crate::model::time::Hlc;
-use crate::protocol::operation::{Condition, Operation, OperationKind};
-use crate::protocol::request::Request;
+use crate::protocol::operation::{Condition, OperationKind};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -23,7 +22,7 @@ pub struct TransactionItem {
     pub action: ItemAction,
     /// A query of the key's data type, about the state after the action.
     pub question: Option<Bytes>,
-    /// As in [`Request`].
+    /// As in a single request.
     pub ttl_ms: Option<u64>,
     pub expires_ms: Option<u64>,
     pub keeps_ttl: bool,
@@ -164,22 +163,6 @@ impl TransactionItem {
             ItemAction::Put(payload) | ItemAction::Apply(payload) => Some(payload),
             ItemAction::Check | ItemAction::Get | ItemAction::Delete => None,
         }
-    }
-
-    /// The single request that does the same, apart from the condition of a read. `None` for a mere check.
-    #[must_use]
-    pub fn single_request(&self) -> Option<Request> {
-        let (key, mut question) = (self.key.clone(), self.question.clone());
-        let operation = match self.action.clone() {
-            ItemAction::Check => Operation::View { key, query: question.take()? },
-            ItemAction::Get => Operation::Get { key },
-            ItemAction::Put(value) => Operation::Put { key, value },
-            ItemAction::Delete => Operation::Delete { key },
-            ItemAction::Apply(operation) => Operation::Apply { key, operation },
-        };
-        let Self { ttl_ms, expires_ms, keeps_ttl, .. } = *self;
-        let condition = self.condition.filter(|_| self.writes());
-        Some(Request { condition, question, ttl_ms, expires_ms, keeps_ttl, ..Request::new(operation) })
     }
 }
 
