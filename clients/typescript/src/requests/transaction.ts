@@ -12,6 +12,14 @@ import { ownError, type Scope } from "./scope.js";
 import { type Item, sendItems, type TransactItem, toItem } from "./transact.js";
 import { type Updates, waitForEarlierLosers } from "./update.js";
 
+/**
+ * After each further conflict, a transaction pauses twice as long, up to the time of this many runs. Otherwise N
+ * clients on one key would need about N runs for each commit. Unlike an update, a run reads its keys again, so the
+ * pause outdates nothing.
+ */
+const RUNS_SKIPPED_MAX = 32;
+const PAUSE_MAX = 2_000;
+
 /** The lifetime of a value that a transaction writes. */
 export interface Lifetime extends KeepTtl, Expiry {}
 
@@ -135,6 +143,7 @@ class Run {
 class Steps {
   /** The key of the first conflict, and the place among its losers. With one place, no two wait for each other. */
   contest: { id: string; place: Place } | undefined;
+  #runsSkipped = 1;
 
   constructor(
     readonly scope: Scope,
@@ -145,7 +154,7 @@ class Steps {
     if (!run.hasWrites) return this.validate(run);
     const sent = now();
     try {
-      if (!(await this.#send(run.items()))) return false;
+      if (!(await this.#send(run, run.items()))) return false;
     } catch (caught) {
       // A data type or a validator may have refused what the function has made of torn reads.
       const { item, mayHaveHappened } = ownError(this.scope, caught);
@@ -157,10 +166,11 @@ class Steps {
   }
 
   async validate(run: Run): Promise<boolean> {
-    return run.isWhole || this.#send([...run.checks().values()]);
+    return run.isWhole || this.#send(run, [...run.checks().values()]);
   }
 
-  async #send(items: Item[]): Promise<boolean> {
+  async #send(run: Run, items: Item[]): Promise<boolean> {
+    const sent = now();
     try {
       await sendItems(this.scope, items);
       return true;
@@ -168,7 +178,11 @@ class Steps {
       const error = ownError(this.scope, caught);
       if (!(error instanceof ConditionFailed)) throw error;
       const lost = items[error.item ?? 0];
-      if (lost && !this.contest) {
+      if (this.contest) {
+        this.#runsSkipped = Math.min(2 * this.#runsSkipped, RUNS_SKIPPED_MAX);
+        const pause = Math.min((run.spent + now() - sent) * this.#runsSkipped, PAUSE_MAX);
+        await this.scope.nodes.sleep((pause * (1 + Math.random())) / 2, this.scope.signal);
+      } else if (lost) {
         const id = keyId(lost.key);
         this.contest = { id, place: this.updates.joinLosers(id) };
         await waitForEarlierLosers(this.scope, this.contest.place);
@@ -187,7 +201,7 @@ export async function transaction<T>(
   try {
     for (;;) {
       scope.signal?.throwIfAborted();
-      // A loser that paused would only outdate what it has read.
+      // A loser that paused between its reads would outdate what it has read.
       const run = new Run(steps.contest ? undefined : updates);
       const [outcome] = await Promise.allSettled([Promise.try(work, run.handle(scope))]);
       run.hasEnded = true;

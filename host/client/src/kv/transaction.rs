@@ -5,6 +5,7 @@ use crate::error::{Error, refusal};
 use crate::message::item::{apply_item, check_item, delete_item, is_write, put_item};
 use crate::message::request::{get_request, if_absent, if_revision};
 use crate::queues::Place;
+use crate::transport::budget::with_jitter;
 use crate::transport::routes::name_of;
 use bytes::Bytes;
 use mks_proto::v1::transact_item::Action;
@@ -12,8 +13,14 @@ use mks_proto::v1::{Condition, Key, TransactItem, Version, WriteOptions};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Code;
+
+/// After each further conflict, a transaction pauses twice as long, up to the time of this many runs. Otherwise N
+/// clients on one key would need about N runs for each commit. Unlike an update, a run reads its keys again, so the
+/// pause outdates nothing.
+const RUNS_SKIPPED_MAX: u32 = 32;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// What one run of the function of [`Client::transaction`] reads and writes with. Clones belong to the same run.
 #[derive(Clone, Debug)]
@@ -50,7 +57,16 @@ struct Run {
 struct Contest {
     /// The key of the first conflict.
     key: Key,
+    runs_skipped: u32,
     _place: Place,
+}
+
+impl Contest {
+    /// Counts a further conflict of a run whose requests have taken the time `spent`.
+    fn next_pause(&mut self, spent: Duration) -> Duration {
+        self.runs_skipped = RUNS_SKIPPED_MAX.min(2 * self.runs_skipped);
+        with_jitter(PAUSE_MAX.min(spent * self.runs_skipped))
+    }
 }
 
 fn invalid(message: &str) -> Error {
@@ -114,7 +130,7 @@ impl Transaction {
         if let Some(known) = self.run.lock().known(&key) {
             return known;
         }
-        // A loser that paused would only outdate what it has read.
+        // A loser that paused here would outdate what it has read.
         if !self.has_lost
             && let Some(turn) = self.client.queues.update_pauses.paused_until(&key)
         {
@@ -245,13 +261,14 @@ impl TransactionSteps {
             Err(error) if error.is_condition_failed() => error,
             Err(error) => return Err(error),
         };
-        // With one place at most, two transactions never wait for each other.
-        if self.contest.lock().is_none()
-            && let Some(key) = conflict.item().and_then(|at| run.items().into_iter().nth(at)?.key)
-        {
+        let pause = self.contest.lock().as_mut().map(|contest| contest.next_pause(run.spent + sent.elapsed()));
+        if let Some(pause) = pause {
+            sleep(pause).await;
+        } else if let Some(key) = conflict.item().and_then(|at| run.items().into_iter().nth(at)?.key) {
+            // With one place at most, two transactions never wait for each other.
             let limit = client.queue_wait_for(client.deadline_ms.map(Duration::from_millis));
             let place = client.queues.admit_loser(&key, limit).await;
-            *self.contest.lock() = Some(Contest { key, _place: place });
+            *self.contest.lock() = Some(Contest { key, runs_skipped: 1, _place: place });
         }
         Ok(false)
     }
@@ -260,7 +277,7 @@ impl TransactionSteps {
 impl Client {
     /// Runs `function` as a transaction on up to 100 keys of linearizable keyspaces, and returns its result. Its writes
     /// are buffered, and take effect at one instant at which all keys that it read are unchanged. If one has changed,
-    /// the function runs again, so it must have no other effects. Transactions take turns like [updates](Self::update).
+    /// the function runs again, so it must have no other effects. It pauses for longer after each conflict.
     ///
     /// A run that will be repeated may see one key before another transaction, and one after it. Only a result or an
     /// error that comes from consistent reads is returned.
