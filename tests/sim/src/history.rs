@@ -2,6 +2,7 @@
 //! write that it observed.
 
 pub mod register;
+pub mod serial;
 pub mod backups;
 
 use crate::excuse::Excuse;
@@ -75,6 +76,8 @@ pub struct RegisterEvent {
     pub is_void: bool,
     /// Whether the request replaces a whole document.
     pub replaces: bool,
+    /// For an item of a transaction: the position of its first item in [`History::registers`].
+    pub transaction: Option<usize>,
 }
 
 /// The state of a key that a reply showed.

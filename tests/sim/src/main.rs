@@ -299,7 +299,12 @@ fn summary(total: &Report, cpu: Duration) {
     let faults: Vec<_> =
         Fault::ALL.iter().map(|f| format!("{} {}", total.faults.get(f).unwrap_or(&0), f.name())).collect();
     println!("faults: {}", faults.join(", "));
-    for (name, counts) in [("backups", &total.backups), ("offers", &total.offers), ("inspectors", &total.inspections)] {
+    for (name, counts) in [
+        ("backups", &total.backups),
+        ("offers", &total.offers),
+        ("inspectors", &total.inspections),
+        ("transactions", &total.transactions),
+    ] {
         let counts: Vec<_> = counts.iter().map(|(what, count)| format!("{count} {what}")).collect();
         if !counts.is_empty() {
             println!("{name}: {}", counts.join(", "));

@@ -373,4 +373,42 @@ mutations! {
     CancelIgnored, "cancel-ignored";
     /// Injected bug: the server does not tell its node that a call has ended.
     CallLeftOpen, "call-left-open";
+    /// Injected bug: a get returns the committed value of a key that has an intent.
+    GetPastIntent, "get-past-intent";
+    /// Injected bug: a transaction stores no intent on a key that it only checks or reads.
+    CheckWithoutIntent, "check-without-intent";
+    /// Injected bug: a transaction reports a failed condition, whatever its pivot says about earlier attempts.
+    FailWithoutPivot, "fail-without-pivot";
+    /// Injected bug: the pivot forgets the failed condition of a retry, so a late first attempt may commit.
+    FailureForgotten, "failure-forgotten";
+    /// Injected bug: a consistent read ignores its second round.
+    ReadOnce, "read-once";
+    /// Injected bug: a key that a consistent read finds absent twice counts as unchanged.
+    AbsenceUnchanged, "absence-unchanged";
+    /// Injected bug: a consistent read that has locked its keys succeeds although it was aborted.
+    ReadWithoutAbort, "read-without-abort";
+    /// Injected bug: a waiter drops an intent without asking the pivot.
+    DropWithoutAbort, "drop-without-abort";
+    /// Injected bug: the late copy of a committed intent is applied too.
+    AnyNumberApplied, "any-number-applied";
+    /// Injected bug: the pivot drops its note before the other keys are resolved.
+    NoteClearedEarly, "note-cleared-early";
+    /// Injected bug: a put or a delete drops the notes of its key.
+    PutLosesNote, "put-loses-note";
+    /// Injected bug: tombstone GC purges an absent key with its intent.
+    IntentPurged, "intent-purged";
+    /// Injected bug: all intents of a pivot have the same number, so a late commit applies that of another attempt.
+    NumbersRepeat, "numbers-repeat";
+    /// Injected bug: a transaction is acknowledged before its other keys are resolved.
+    AnswerBeforeResolve, "answer-before-resolve";
+    /// Injected bug: an older transaction waits for a younger one too.
+    AgesIgnored, "ages-ignored";
+    /// Injected bug: a backup reads the latest values instead of those of its snapshot.
+    NoSnapshot, "no-snapshot";
+    /// Injected bug: only the pivot saves its value for a snapshot.
+    NothingSaved, "nothing-saved";
+    /// Injected bug: a transaction comes after a snapshot only if its pivot knew of that.
+    SnapshotOfPivot, "snapshot-of-pivot";
+    /// Injected bug: a backup takes the committed value of a key that has an intent.
+    PackPastIntent, "pack-past-intent";
 }

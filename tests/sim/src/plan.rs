@@ -12,6 +12,7 @@ mod regions;
 mod erasure;
 mod damage;
 mod recovery;
+mod transactions;
 mod directed;
 
 pub use directed::{Scenario, Script};

@@ -40,6 +40,8 @@ pub struct Report {
     pub offers: BTreeMap<&'static str, u64>,
     /// What validators and filters did, and how much of it the invariants have checked.
     pub inspections: BTreeMap<&'static str, u64>,
+    /// How the attempts of transactions have ended.
+    pub transactions: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -63,6 +65,9 @@ impl Report {
         for (what, more) in &other.inspections {
             *self.inspections.entry(what).or_default() += more;
         }
+        for (what, more) in &other.transactions {
+            *self.transactions.entry(what).or_default() += more;
+        }
         for (what, more) in &other.backups {
             *self.backups.entry(what).or_default() += more;
         }
@@ -76,6 +81,10 @@ impl Report {
         if more > 0 {
             *self.inspections.entry(what).or_default() += more as u64;
         }
+    }
+
+    pub(crate) fn count_transaction(&mut self, what: &'static str) {
+        *self.transactions.entry(what).or_default() += 1;
     }
 
     pub(crate) fn count_offer(&mut self, what: &'static str) {

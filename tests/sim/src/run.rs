@@ -97,6 +97,7 @@ fn liveness(world: &mut World) {
     while waits(&world.sim) && world.violation.is_none() && world.sim.now_us < until {
         world.advance(200 * MS);
     }
+    world.await_settlement();
     world.finish_backup();
     world.check_recovered();
     let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();

@@ -16,6 +16,7 @@ use crate::rng::Rng;
 use coverage::Tally;
 use expiry::ClockErrors;
 use mks_logic::cluster::{Loss, MemberState, State};
+use mks_logic::model::holds::Holds;
 use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId, RegionId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
@@ -111,6 +112,19 @@ impl SimState {
             }
         }
         Ok(())
+    }
+
+    /// What transactions keep in the latest version of `key` on any of its owners.
+    pub(crate) fn latest_holds(&self, key: &Key) -> Holds {
+        let stored = |owner| self.machine(owner).disk.record(&key.engine_key(PARTITION_BITS)).into_versions();
+        let latest = self.owners(key).into_iter().flat_map(stored).max_by_key(|version| version.written);
+        latest.map(|version| version.holds().clone()).unwrap_or_default()
+    }
+
+    /// A key that has an intent or a note.
+    pub(crate) fn unsettled_key(&self) -> Option<(&Key, Holds)> {
+        let keys = self.keys.iter().filter(|_| self.plan.has_transactions());
+        keys.map(|key| (key, self.latest_holds(key))).find(|(_, holds)| holds.is_unsettled())
     }
 
     /// Whether a machine may still join the cluster.

@@ -36,6 +36,8 @@ const ERASURE_DIVISOR: u64 = 5;
 const DAMAGE_DIVISOR: u64 = 8;
 /// The number of runs that lose their majority is that of the other runs, divided by this number.
 const RECOVERY_DIVISOR: u64 = 16;
+/// The number of runs with transactions is that of the other runs, divided by this number.
+const TRANSACTIONS_DIVISOR: u64 = 8;
 /// Runs with regions have twice as many nodes, and take four times as long.
 const REGIONS_DIVISOR: u64 = 10;
 const REGION_CUTS_DIVISOR: u64 = 50;
@@ -146,6 +148,20 @@ fn fixed_seeds_with_documents_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_transactions_hold() {
+    let total = all_hold(Plan::transactions, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / TRANSACTIONS_DIVISOR);
+    let count = |what: &str| total.transactions.get(what).copied().unwrap_or(0);
+    for what in ["commits", "consistent reads", "refusals"] {
+        assert!(count(what) > total.runs, "too few {what}: {:?}", total.transactions);
+    }
+    assert!(count("commits without results") > 0, "no retry has found its commit: {:?}", total.transactions);
+    assert!(total.backups.contains_key("snapshots"), "no snapshots: {:?}", total.backups);
+    for scenario in ["contention", "snapshots", "interrupted-snapshots"].map(|name| Scenario::named(name).unwrap()) {
+        must_hold(&scenario.plan(0), &Reduction::default());
+    }
+}
+
+#[test]
 fn fixed_seeds_with_validators_and_filters_hold() {
     let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
     let total = all_hold(Plan::inspected, 0, seeds);
@@ -229,6 +245,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::late_retries, from, count / RETRIES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
     all_hold(Plan::documents, from, count / DOCUMENTS_DIVISOR);
+    all_hold(Plan::transactions, from, count / TRANSACTIONS_DIVISOR);
     all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);
     all_hold(Plan::damaged, from, count / DAMAGE_DIVISOR);
     all_hold(Plan::recovered, from, count / RECOVERY_DIVISOR);

@@ -2,7 +2,7 @@
 
 use super::TimeUs;
 use mks_logic::backup::Run;
-use mks_logic::model::id::{Key, KeyspaceId, PartitionId};
+use mks_logic::model::id::{Epoch, Key, KeyspaceId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ pub struct Backup {
     pub ended: TimeUs,
     /// The highest timestamp of all records and of the owners' clocks.
     pub clock: Hlc,
+    /// The epoch of its snapshot, if it has one.
+    pub snapshot: Option<Epoch>,
     pub runs: BTreeMap<(KeyspaceId, PartitionId), Vec<StoredRun>>,
 }
 

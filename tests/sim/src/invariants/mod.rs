@@ -155,6 +155,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::handover::Handover>::default(),
         Box::<consistency::linearizable::ids::Ids>::default(),
         Box::<consistency::linearizable::documents::ValidDocuments>::default(),
+        Box::<consistency::linearizable::intents::Intents>::default(),
+        Box::<consistency::linearizable::serializable::Serializable>::default(),
         Box::<consistency::joins::Joins>::default(),
         Box::<consistency::data_types::later_content::LaterContent>::default(),
         Box::<consistency::data_types::later_content::Imports>::default(),
@@ -205,7 +207,8 @@ pub(crate) fn of_nodes() -> Vec<Box<dyn Invariant>> {
 /// disks of the survivors, and not the history of the clients.
 pub(crate) fn of_survivors() -> Vec<Box<dyn Invariant>> {
     let mut invariants = of_nodes();
-    invariants.extend::<[Box<dyn Invariant>; 8]>([
+    invariants.extend::<[Box<dyn Invariant>; 9]>([
+        Box::<consistency::linearizable::intents::Intents>::default(),
         Box::<durability::convergence::Convergence>::default(),
         Box::<node::leftovers::Leftovers>::default(),
         Box::<node::liveness::Liveness>::default(),
@@ -226,6 +229,7 @@ pub(crate) fn of_losses() -> Vec<Box<dyn Invariant>> {
         Box::<cluster::epochs::Epochs>::default(),
         Box::<cluster::forks::SameRing>::default(),
         Box::<node::liveness::Liveness>::default(),
+        Box::<consistency::linearizable::intents::Intents>::default(),
         Box::<durability::losses::Losses>::default(),
         Box::<durability::moves::Moves>::default(),
     ]

@@ -7,6 +7,7 @@
 mod inspectors;
 mod losses;
 mod overload;
+mod transactions;
 
 use super::draw::usual_limits;
 use super::{MS, PaxosPlan, Plan, Rule, damage, recovery, regions};
@@ -31,6 +32,7 @@ pub enum Script {
     ReadFromOldStore,
     ReadAfterLostQuorum,
     ReadAfterLostRecord,
+    InterruptTransactions,
     MoveInCutRegion,
     CutRegionForADay,
     SwitchAfterMissedDeletes,
@@ -193,7 +195,7 @@ static DIRECTED: &[Scenario] = &[
 
 impl Scenario {
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        std::iter::once(&ORDINARY).chain(DIRECTED)
+        std::iter::once(&ORDINARY).chain(DIRECTED).chain(transactions::DIRECTED)
     }
 
     #[must_use]
@@ -204,7 +206,7 @@ impl Scenario {
     /// The scenario whose seeds must catch `bug`.
     #[must_use]
     pub fn of(bug: Bug) -> &'static Self {
-        DIRECTED.iter().find(|scenario| scenario.bugs.contains(&bug)).unwrap_or(&ORDINARY)
+        Self::all().find(|scenario| scenario.bugs.contains(&bug)).unwrap_or(&ORDINARY)
     }
 
     /// The parameters of one run, without a deliberate bug.

@@ -44,6 +44,7 @@ pub(crate) const ERASURE: u64 = 48;
 pub(crate) const DAMAGE: u64 = 49;
 pub(crate) const RECOVERY: u64 = 50;
 pub(crate) const DOCUMENTS: u64 = 51;
+pub(crate) const TRANSACTIONS: u64 = 52;
 pub(crate) const LATE_RETRIES: u64 = 60;
 pub(crate) const OVERLOAD: u64 = 61;
 /// Each fault class has its own random number generator. The generator for class `i` is seeded from the run's seed and

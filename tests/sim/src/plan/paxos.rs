@@ -33,6 +33,8 @@ pub struct PaxosPlan {
     pub overlap_percent: u64,
     /// Whether some clients have wrong clocks, or request ids without a time.
     pub wrong_clocks: bool,
+    /// The share of requests that are transactions or consistent reads.
+    pub transactions_percent: u64,
 }
 
 impl PaxosPlan {
@@ -46,6 +48,7 @@ impl PaxosPlan {
         revisit_percent: 0,
         overlap_percent: 0,
         wrong_clocks: false,
+        transactions_percent: 0,
     };
 }
 

@@ -37,6 +37,7 @@ impl World {
                 self.mutate_commands(&mut job);
                 let mut done = job.run(self.machine(id).ports());
                 self.mutate_bound(id, &mut done);
+                self.mutate_pack(&mut done);
                 if let Outcome::Compared(Found::Sketches { sketches, rest, .. }) = &mut done.outcome
                     && self.sim.plan.mutation == Some(Mutation::SectionsSkipped)
                 {

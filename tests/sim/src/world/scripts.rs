@@ -28,6 +28,7 @@ impl World {
             Script::ReadFromOldStore => linearizable::losses::read_from_old_store(self),
             Script::ReadAfterLostQuorum => linearizable::losses::read_after_lost_quorum(self),
             Script::ReadAfterLostRecord => linearizable::losses::read_after_lost_record(self),
+            Script::InterruptTransactions => linearizable::interruptions::interrupt_transactions(self),
             Script::MoveInCutRegion => move_in_cut_region(self),
             Script::CutRegionForADay => cut_region_for_a_day(self),
             Script::SwitchAfterMissedDeletes => switch_after_missed_deletes(self),

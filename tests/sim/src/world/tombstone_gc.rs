@@ -106,6 +106,7 @@ impl World {
         let watermark = purge.watermark;
         let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
         match (mutation, &mut purge.horizon) {
+            (Mutation::IntentPurged, _) => self.purge_intents(id, partition),
             (Mutation::EpochAlone, _) => purge.watermark.clock = Hlc(u64::MAX),
             (Mutation::ExpiryByOwnClock, Some(horizon)) => horizon.expired_ms = wall_ms,
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,

@@ -8,6 +8,8 @@
 
 pub(crate) mod ids;
 pub(crate) mod documents;
+pub(crate) mod intents;
+pub(crate) mod serializable;
 
 use super::{data_types, visibility};
 use crate::excuse::Excuse;

@@ -1,6 +1,7 @@
 //! Checks that no loss is silent: until an operator has accepted one, requests fail, or their history is linearizable.
 
 use crate::invariants::consistency::linearizable::Linearizable;
+use crate::invariants::consistency::linearizable::serializable::Serializable;
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::{Phase, SimState};
 use mks_logic::model::id::NodeId;
@@ -21,6 +22,6 @@ impl Invariant for Losses {
         if sim.phase == Phase::Safety || std::mem::replace(&mut self.has_checked, true) {
             return Ok(());
         }
-        Linearizable.ended(sim)
+        Linearizable.ended(sim).and_then(|()| Serializable.ended(sim))
     }
 }

@@ -6,9 +6,10 @@ use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::ReceiptJob;
+use mks_logic::protocol::message::{Message, Tag};
 use mks_logic::protocol::request::Request;
 use mks_logic::replica::SIBLINGS_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bounds {
@@ -16,6 +17,8 @@ pub(crate) struct Bounds {
     first_requests: BTreeMap<NodeId, usize>,
     /// The operations that the request of the current step may take.
     arriving: usize,
+    /// The unanswered steps that peers have forwarded to each node to free a key. No limit refuses them.
+    settling: BTreeMap<NodeId, BTreeSet<(NodeId, Tag)>>,
 }
 
 impl Invariant for Bounds {
@@ -30,6 +33,12 @@ impl Invariant for Bounds {
         self.arriving = if let Input::Client { request, .. } = input { of_retry(request) } else { 0 };
         if process.operations() + process.waiting() == 0 {
             self.first_requests.insert(node, self.arriving);
+            self.settling.remove(&node);
+        }
+        if let Input::Peer { from, message: Message::Forward { tag, request, .. }, .. } = input
+            && request.operation.settles()
+        {
+            self.settling.entry(node).or_default().insert((*from, *tag));
         }
         Ok(())
     }
@@ -43,15 +52,23 @@ impl Invariant for Bounds {
             self.first_requests.entry(node).and_modify(|first| *first = self.arriving.max(*first));
         }
         let limits = &sim.plan.limits;
-        // A node may legitimately exceed its load limits in three cases:
+        // A node may legitimately exceed its load limits in four cases:
         // - Repairing a local record may queue one extra disk task for each sibling.
         // - An idle node accepts one batch even if its items alone exceed the limit on operations.
         // - The last request that a node admits may take one further operation: the batch that collects its items, or
         //   the read before a plugin call. So may each request of a backup: the read that confirms a linearizable key.
+        // - A transaction is admitted once. Each of its rounds, and of those that settle one, has a step for each key.
+        let settling = self.settling.entry(node).or_default();
+        for effect in effects {
+            if let Effect::Send { to, message: Message::Forwarded { tag, .. } } = effect {
+                settling.remove(&(*to, *tag));
+            }
+        }
+        let steps = settling.len() + load.transactions * sim.keys.len();
         let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
         let further = if sim.plan.backups { limits.operations_max } else { 1 };
         let first_request = self.first_requests.get(&node).copied().unwrap_or(0);
-        let operations = limits.operations_max.max(items).max(first_request) + further;
+        let operations = limits.operations_max.max(items).max(first_request) + further + steps;
         let is_opening = effects.iter().any(|effect| matches!(effect, Effect::Opened(_)));
         let has_open_call = is_opening || sim.machine(node).calls.values().any(|call| call.is_open);
         let fits = load.operations <= operations

@@ -5,13 +5,13 @@ use super::TICKETS;
 use crate::history::backups::{Backup, StoredRun};
 use crate::invariants::durability::backups;
 use crate::mutation::Mutation;
-use crate::plan::{MS, PARTITION_BITS, Plan, part};
+use crate::plan::{MS, PARTITION_BITS, Plan, START_MS, part};
 use crate::rng::Rng;
 use crate::sim_state::Phase;
 use crate::world::World;
 use crate::world::event::Event;
 use mks_logic::backup::{IndexEntry, RecordId, Run, RunPatch, Step, plan, record_digest};
-use mks_logic::cluster::LEVEL;
+use mks_logic::cluster::{BackupChange, Entry, LEVEL, TRANSACTION_LEVEL};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -57,13 +57,23 @@ pub(crate) struct BackupClient {
     /// The replies to the requests of a restore.
     pub(super) replies: BTreeMap<Ticket, Reply>,
     sent: u64,
+    /// Whether the backup under way has yet to open its snapshot.
+    needs_snapshot: bool,
 }
 
 impl BackupClient {
     pub(crate) fn new(plan: &Plan) -> Self {
         let rng = Rng::new(plan.seed, part::BACKUPS + (2 << 32));
         let draft = Backup::default();
-        Self { rng, draft, slices: BTreeMap::new(), open: BTreeMap::new(), replies: BTreeMap::new(), sent: 0 }
+        Self {
+            rng,
+            draft,
+            slices: BTreeMap::new(),
+            open: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            sent: 0,
+            needs_snapshot: false,
+        }
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -123,6 +133,7 @@ impl World {
             places.chain([(self.sim.keys[0].keyspace, PartitionId(other))]).collect();
         let clock = self.sim.backups.last().map(|earlier| earlier.clock).unwrap_or_default();
         self.backups.draft = Backup { began: self.sim.now_us, clock, ..Backup::default() };
+        self.backups.needs_snapshot = self.sim.plan.has_transactions() && self.sim.log.state.level >= TRANSACTION_LEVEL;
         self.note(|| format!("BACKUP {attempt} begins"));
         for place in places {
             let pack = Pack::digests(attempt, place.0, place.1);
@@ -138,12 +149,53 @@ impl World {
         }
     }
 
+    /// Opens the snapshot of a backup that still needs one. Returns false while the epoch log has no majority.
+    fn open_snapshot(&mut self, backup: u128) -> bool {
+        if self.backups.needs_snapshot && self.sim.log.stalled_until <= self.sim.now_us {
+            let at_ms = START_MS + self.sim.now_us / MS;
+            self.append(Entry::Backup { change: Box::new(BackupChange::OpenSnapshot { backup, anew: true, at_ms }) });
+            self.backups.draft.snapshot = self.sim.log.state.snapshot_of(backup);
+            self.backups.needs_snapshot = self.backups.draft.snapshot.is_none();
+        }
+        !self.backups.needs_snapshot
+    }
+
+    /// Whether the lease of a backup's snapshot has run out, because days have passed or all clocks are ahead.
+    fn has_lost_snapshot(&self, backup: u128) -> bool {
+        self.backups.draft.snapshot != self.sim.log.state.snapshot_of(backup)
+    }
+
+    /// Ends the backup after its last slice. Takes another one at once if its snapshot has closed meanwhile.
+    fn end_slice(&mut self, backup: u128) {
+        if self.backups.is_running() {
+            return;
+        }
+        if self.has_lost_snapshot(backup) {
+            self.report.count_backup("snapshots lost", 1);
+            return self.begin_backup();
+        }
+        if self.backups.draft.snapshot.is_some() {
+            self.report.count_backup("snapshots", 1);
+            self.propose(Entry::Backup { change: Box::new(BackupChange::CloseSnapshot { backup }) });
+        }
+        self.end_backup();
+    }
+
     /// Sends the next request for one keyspace in one partition.
     pub(crate) fn send_pack(&mut self, place: KeyspacePartition) {
         let Some(node) = self.sim.any_running(&mut self.backups.rng) else {
             return self.schedule(10 * MS, Event::Pack(place));
         };
-        let operation = Operation::Pack(Box::new(self.backups.slices[&place].pack.clone()));
+        let pack = self.backups.slices[&place].pack.clone();
+        if !self.open_snapshot(pack.attempt.into()) {
+            return self.schedule(10 * MS, Event::Pack(place));
+        }
+        if self.has_lost_snapshot(pack.attempt.into()) {
+            self.backups.slices.remove(&place);
+            return self.end_slice(pack.attempt.into());
+        }
+        let snapshot = self.backups.draft.snapshot.filter(|_| self.sim.plan.mutation != Some(Mutation::NoSnapshot));
+        let operation = Operation::Pack(Box::new(Pack { snapshot, ..pack }));
         let request = Request { deadline_ms: self.backups.rng.pick(&DEADLINES_MS), ..Request::new(operation) };
         let ticket = self.backups.ticket();
         self.backups.open.insert(ticket, (node, place));
@@ -159,8 +211,7 @@ impl World {
         let Some(mut slice) = self.backups.slices.remove(&place) else { return };
         let pause_us_max = match reply {
             Ok(Answer::Packed(packed)) => match self.take_packed(&mut slice, packed) {
-                Ok(true) if self.backups.is_running() => return,
-                Ok(true) => return self.end_backup(),
+                Ok(true) => return self.end_slice(slice.pack.attempt.into()),
                 Ok(false) => 5 * MS,
                 Err(why) => return self.violate(backups::NAME, format!("{node} answers {:?} with {why}", slice.pack)),
             },

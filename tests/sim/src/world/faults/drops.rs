@@ -76,7 +76,7 @@ impl World {
             ttl_ms: 0,
             resolver: "lww".into(),
             resolver_hash: LWW_PLUGIN,
-            mode: KeyspaceMode::Plain,
+            mode: if self.sim.plan.has_transactions() { KeyspaceMode::Linearizable } else { KeyspaceMode::Plain },
             quarantined: false,
             role: Role::Resolver,
         };

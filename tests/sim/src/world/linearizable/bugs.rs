@@ -11,6 +11,7 @@ use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::{Action, Done, Job, Outcome};
 use mks_logic::protocol::message::{Message, OfferBase, PaxosAsk, Purged, Tag, Vote};
+use mks_logic::protocol::operation::transaction::TransactionStep;
 use mks_logic::protocol::request::Request;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,8 @@ pub(crate) struct PaxosBugState {
     loaded: BTreeMap<u128, Hlc>,
     /// The promises that each node has been told of when it fetched partitions.
     inherited: BTreeSet<(NodeId, Hlc)>,
+    /// The forwarded steps of transactions, by their sender and tag.
+    pub(super) steps: BTreeMap<(NodeId, Tag), TransactionStep>,
 }
 
 impl World {
@@ -74,6 +77,9 @@ impl World {
             return true;
         }
         let Some(mutation) = self.sim.plan.mutation else { return true };
+        if self.sim.plan.has_transactions() {
+            return self.mutate_transaction(mutation, from, to, message);
+        }
         self.mutate_offer(mutation, from, to, message);
         match (mutation, &mut *message) {
             (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {

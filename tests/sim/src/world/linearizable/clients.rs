@@ -3,6 +3,7 @@
 
 use super::TICKETS;
 use super::copies::ABANDONED;
+use super::transactions::Found;
 use crate::clients::{lists, number, numbers};
 use crate::fault::Fault;
 use crate::history::register::{Call, Expect, Value};
@@ -16,6 +17,7 @@ use crate::sim_state::{Phase, SimState};
 use crate::world::World;
 use crate::world::event::Event;
 use bytes::Bytes;
+use mks_logic::cluster::TRANSACTION_LEVEL;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -26,6 +28,7 @@ use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Listed, Span};
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// In a run with bursts, clients read this many of the latest keys again after each restart and each ring change.
 const REREAD_KEYS: usize = 8;
@@ -35,14 +38,16 @@ const SCRIPTED_DEADLINE_MS: u64 = 100;
 
 /// A request that waits for its reply, or for its retry.
 #[derive(Debug)]
-struct PendingCall {
+pub(super) struct PendingCall {
     /// `None` for a final check, which the simulator itself sends.
-    client: Option<usize>,
-    node: NodeId,
-    request: Request,
-    /// The index of the request in the history. `None` for a read that need not be linearizable.
-    event: Option<usize>,
-    began_us: TimeUs,
+    pub(super) client: Option<usize>,
+    pub(super) node: NodeId,
+    pub(super) request: Request,
+    /// The index of the request in the history. `None` for a transaction, and for a read that need not be linearizable.
+    pub(super) event: Option<usize>,
+    /// The indexes of a transaction's items in the history.
+    pub(super) items: Range<usize>,
+    pub(super) began_us: TimeUs,
 }
 
 #[derive(Debug)]
@@ -51,13 +56,15 @@ pub(crate) struct RegisterClients {
     open: BTreeMap<Ticket, PendingCall>,
     to_retry: BTreeMap<usize, PendingCall>,
     /// The value and the revision that each client last saw, by client and key.
-    known: BTreeMap<(usize, usize), (u64, Hlc)>,
+    pub(super) known: BTreeMap<(usize, usize), (u64, Hlc)>,
+    /// The latest consistent read of each client.
+    pub(super) found: BTreeMap<usize, Vec<Found>>,
     /// The keys that clients read next, because their owners have just changed or restarted.
     to_read: Vec<usize>,
     /// The number of finished ring changes and of restarts when `to_read` was last filled.
     upheavals: u64,
     /// The number of requests so far, including retries. It also makes tickets and written values unique.
-    sent: u64,
+    pub(super) sent: u64,
 }
 
 impl RegisterClients {
@@ -69,6 +76,7 @@ impl RegisterClients {
             open: BTreeMap::new(),
             to_retry: BTreeMap::new(),
             known,
+            found: BTreeMap::new(),
             to_read: Vec::new(),
             upheavals: 0,
             sent: 0,
@@ -80,11 +88,25 @@ impl RegisterClients {
     }
 }
 
+/// What a reply with `version` shows.
+pub(super) fn shown_state(is_typed: bool, version: Option<&Version>, ballot: Hlc) -> ShownState {
+    let value = version.and_then(|version| version.value.as_deref());
+    if is_typed {
+        return ShownState::List(numbers(value.unwrap_or_default()).collect());
+    }
+    let expires_ms = version.map_or(0, |version| version.expires_ms);
+    let value = value.map(number).max(expires_ms.checked_sub(TOUCHED_MS));
+    ShownState::Value { value, revision: version.and_then(Version::revision), expires_ms, ballot }
+}
+
 impl World {
     /// Sends a client's next request, or the retry of its previous one.
     pub(crate) fn register_client(&mut self, client: usize) {
         let alive = self.sim.serving();
-        if self.sim.phase != Phase::Safety || self.registers.sent >= 3 * self.sim.plan.operations / 2 {
+        let transactions_percent = self.sim.plan.paxos.map_or(0, |paxos| paxos.transactions_percent);
+        // Each write of a transaction takes a number too.
+        let sent_max = (150 + 2 * transactions_percent) * self.sim.plan.operations / 100;
+        if self.sim.phase != Phase::Safety || self.registers.sent >= sent_max {
             return;
         }
         if alive.is_empty() {
@@ -97,6 +119,16 @@ impl World {
                 pending.request.request_id = pending.request.request_id.map(|id| id + 1);
             }
             return self.send_request(PendingCall { node, ..pending });
+        }
+        let is_refused = self.sim.log.state.level < TRANSACTION_LEVEL;
+        if transactions_percent > 0 && self.registers.rng.chance(if is_refused { 10 } else { transactions_percent }) {
+            let mut pending = self.next_transaction(client, node);
+            let is_hasty = self.registers.rng.chance(25) && !self.sim.plan.has_only_contention();
+            pending.request.deadline_ms = self.registers.rng.pick(&DEADLINES_MS[..3]).filter(|_| is_hasty);
+            self.may_overlap(client, &alive, &mut pending.request);
+            self.send_request(pending);
+            let key = self.registers.rng.below(self.sim.plan.keys);
+            return self.may_repair(key as usize);
         }
         let (key, may_write) = self.pick_key();
         let rng = &mut self.registers.rng;
@@ -115,7 +147,7 @@ impl World {
             request.operation = listing.map_or(request.operation, Operation::List);
         }
         self.may_overlap(client, &alive, &mut request);
-        self.send_request(PendingCall { client: Some(client), node, request, event, began_us: self.sim.now_us });
+        self.send_request(self.single_call(Some(client), node, request, event));
         self.may_repair(key);
         let other = self.registers.rng.below(key as u64 + 1);
         self.may_repair(other as usize);
@@ -141,7 +173,7 @@ impl World {
     }
 
     /// Generates a read or a write of a key, with its entry for the history.
-    fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
+    pub(super) fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
         let RegisterClients { rng, known, sent, .. } = &mut self.registers;
         let sim = &self.sim;
         let key = sim.keys[at].clone();
@@ -158,6 +190,7 @@ impl World {
             viewed_expiry_ms: None,
             replaces: false,
             is_void: false,
+            transaction: None,
         };
         if !writes {
             let views = typed && !(documents && rng.chance(50));
@@ -222,7 +255,17 @@ impl World {
         }
     }
 
-    fn send_request(&mut self, pending: PendingCall) {
+    const fn single_call(
+        &self,
+        client: Option<usize>,
+        node: NodeId,
+        request: Request,
+        event: Option<usize>,
+    ) -> PendingCall {
+        PendingCall { client, node, request, event, items: 0..0, began_us: self.sim.now_us }
+    }
+
+    pub(super) fn send_request(&mut self, pending: PendingCall) {
         self.registers.sent += 1;
         let ticket = Ticket(TICKETS.start + self.registers.sent);
         let node = pending.node;
@@ -231,15 +274,25 @@ impl World {
         self.submit(node, ticket, request);
     }
 
-    /// Sends one request as a final check, and waits for its reply.
-    pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
+    /// Makes sure that no validator refuses the next value.
+    pub(super) fn skip_invalid_values(&mut self) {
         let is_validated = self.sim.plan.faults.has(Fault::Validator) || self.sim.plan.has_documents();
         while is_validated && !is_always_valid(self.registers.sent + 1) {
             self.registers.sent += 1;
         }
+    }
+
+    /// Sends one request as a final check, and waits for its reply.
+    pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
+        self.skip_invalid_values();
         let (request, event) = self.generate(None, key, writes);
         let event = Some(self.sim.history.begin_register(event));
-        self.send_request(PendingCall { client: None, node, request, event, began_us: self.sim.now_us });
+        self.send_and_settle(self.single_call(None, node, request, event));
+    }
+
+    /// Sends a request, and waits until all requests have their replies.
+    pub(super) fn send_and_settle(&mut self, pending: PendingCall) {
+        self.send_request(pending);
         let end = self.sim.now_us + 2 * DEADLINE_MS * MS;
         self.advance_while(end, |world| world.registers.waiting() > 0);
     }
@@ -254,7 +307,7 @@ impl World {
         };
         let event = Some(self.sim.history.begin_register(event));
         let request = Request { deadline_ms: Some(SCRIPTED_DEADLINE_MS), ..request };
-        self.send_request(PendingCall { client: Some(0), node, request, event, began_us: self.sim.now_us });
+        self.send_request(self.single_call(Some(0), node, request, event));
     }
 
     /// Records the reply to a request of these clients, and schedules the client's next request.
@@ -265,11 +318,19 @@ impl World {
         let Some(pending) = self.registers.open.remove(&ticket) else {
             return self.violate("replies", format!("{node} answers twice: {reply:?}"));
         };
-        let is_final = matches!(reply, Ok(_) | Err(OpError::ConditionFailed { .. }));
+        let is_refused_item = matches!(reply, Err(OpError::Item { error, .. }) if error.is_refusal());
+        let is_final = is_refused_item || matches!(reply, Ok(_) | Err(OpError::ConditionFailed { .. }));
         *if is_final { &mut self.report.good } else { &mut self.report.bad } += 1;
         self.count_verdicts(node, &pending.request, reply);
         if let (None, Err(error)) = (pending.client, reply) {
             return self.violate("liveness", format!("{node} fails a request: {error}"));
+        }
+        if let Operation::Transaction { .. } = pending.request.operation {
+            let is_open = self.record_transaction(&pending, reply);
+            for at in pending.items.clone() {
+                self.check(|invariant, sim| invariant.register_replied(sim, &sim.history.registers[at]));
+            }
+            return self.continue_client(pending, is_open && *reply != Err(OpError::Forgotten));
         }
         if let Some(at) = pending.event {
             self.record(&pending, at, reply);
@@ -310,16 +371,7 @@ impl World {
         let event = &mut self.sim.history.registers[at];
         let now_us = self.sim.now_us;
         let is_typed = self.sim.plan.is_typed();
-        let shown = |version: Option<&Version>, ballot: Hlc| {
-            if is_typed {
-                let value = version.and_then(|version| version.value.as_deref());
-                return ShownState::List(numbers(value.unwrap_or_default()).collect());
-            }
-            let value = version.and_then(|version| version.value.as_deref()).map(number);
-            let expires_ms = version.map_or(0, |version| version.expires_ms);
-            let value = value.max(expires_ms.checked_sub(TOUCHED_MS));
-            ShownState::Value { value, revision: version.and_then(Version::revision), expires_ms, ballot }
-        };
+        let shown = |version: Option<&Version>, ballot: Hlc| shown_state(is_typed, version, ballot);
         match reply {
             Ok(Answer::Written { revision, .. }) => event.revision = *revision,
             Ok(Answer::Applied { revision, answer, .. }) => {

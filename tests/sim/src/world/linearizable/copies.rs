@@ -11,6 +11,7 @@ use mks_logic::coordinator::retry::uuid_v7;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::trail::RETRY_WINDOW_MS;
 use mks_logic::protocol::event::{Input, Ticket};
+use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use std::ops::Range;
 
@@ -56,8 +57,10 @@ impl World {
         let has_fit_id = !paxos.wrong_clocks || client % CLOCK_ERRORS_MS.len() <= LAST_OVERLAPPING;
         if has_fit_id && !request.operation.reads() && rng.chance(paxos.overlap_percent) {
             let node = rng.pick(nodes);
-            let after_us = rng.below(400 * MS);
-            let ticket = Ticket(ABANDONED.start + self.sim.history.registers.len() as u64);
+            // The copies of a transaction must also meet within its rounds.
+            let is_close = matches!(request.operation, Operation::Transaction { .. }) && rng.chance(60);
+            let after_us = rng.below(if is_close { 15 * self.sim.plan.delay_us } else { 400 * MS });
+            let ticket = Ticket(ABANDONED.start + self.registers.sent);
             let first = Input::Client { ticket, request: request.clone() };
             self.schedule_local(node, after_us, ProcessEvent::Input(Box::new(first)));
             request.retried = true;

@@ -7,8 +7,11 @@ mod bugs;
 mod copies;
 mod clients;
 mod offers;
+mod transactions;
+mod transaction_bugs;
 pub(crate) mod scripts;
 pub(crate) mod losses;
+pub(crate) mod interruptions;
 
 pub(crate) use bugs::PaxosBugState;
 pub(crate) use clients::RegisterClients;
@@ -97,5 +100,6 @@ impl World {
                 self.probe(nodes[(key + i) % nodes.len()], key, writes);
             }
         }
+        self.probe_transactions(nodes);
     }
 }

@@ -63,7 +63,11 @@ impl Invariant for Timestamps {
             let latest = disk.synced_record(&key).latest().unwrap_or_default();
             let known = self.synced.entry((node, key)).or_default();
             let position = sim.keys.iter().position(|key| *key == job.write.key);
-            if latest < *known && !sim.excuses(Excuse::Purged, position.is_some_and(|at| sim.is_purged(at, *known))) {
+            // An aborted transaction also leaves tombstones in the temporary keyspace, whose purges nobody records.
+            let watermark = sim.log.state.watermark(job.write.key.place(PARTITION_BITS).partition);
+            let may_be_purged = sim.plan.has_transactions() && *known <= watermark.clock;
+            let is_purged = position.map_or(may_be_purged, |at| sim.is_purged(at, *known));
+            if latest < *known && !sim.excuses(Excuse::Purged, is_purged) {
                 return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.write.key));
             }
             *known = latest;
