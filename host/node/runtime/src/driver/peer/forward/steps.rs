@@ -170,3 +170,62 @@ fn refusal(wire: StepRefusal) -> Result<RefusedItem, Malformed> {
 fn position(wire: u32) -> Result<u8, Malformed> {
     wire.try_into().map_err(|_| malformed("no transaction has so many items"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_logic::model::id::{Key, KeyspaceId};
+
+    #[test]
+    fn each_step_and_each_outcome_arrives_unchanged() {
+        let key = Key { keyspace: KeyspaceId(3), partition_key: "a".into(), sort_key: "b".into() };
+        let (number, snapshot, refused) = (Hlc(4), Epoch(5), RefusedItem { position: 99, by_condition: true });
+        let attempt = AttemptId { pivot: key.clone(), number };
+        let note = Note { number, id: 6, snapshot, others: vec![(key.clone(), Hlc(7))] };
+        let stage = |attempt| TransactionStep::Stage {
+            attempt,
+            age: Age { began_ms: 8, id: 9 },
+            patience_ms: 10,
+            position: 11,
+        };
+        let resolve = |committed| TransactionStep::Resolve { attempt: attempt.clone(), committed, snapshot };
+        let steps = [
+            TransactionStep::Read,
+            stage(None),
+            stage(Some(attempt.clone())),
+            TransactionStep::Commit(note.clone()),
+            TransactionStep::Fail { number, refused },
+            TransactionStep::Abort { number },
+            resolve(None),
+            resolve(Some(Hlc(12))),
+            TransactionStep::Clear { number },
+        ];
+        let (put, apply) = (ItemAction::Put("".into()), ItemAction::Apply("add 1".into()));
+        let actions = [ItemAction::Check, ItemAction::Get, put, ItemAction::Delete, apply].into_iter().cycle();
+        let conditions = [None, Some(Condition::Absent), Some(Condition::Present), Some(Condition::Revision(Hlc(13)))];
+        for ((sent, action), condition) in steps.into_iter().zip(actions).zip(conditions.into_iter().cycle()) {
+            let (key, question, ttl_ms, expires_ms) = (key.clone(), Some("".into()), Some(0), Some(14));
+            let item = TransactionItem { key, condition, action, question, ttl_ms, expires_ms, keeps_ttl: true };
+            let sent = KeyStep { item, step: sent };
+            assert_eq!(step(wire_step(&sent)).unwrap(), sent);
+        }
+
+        let [value, reply, answer] = ["", "reply", "answer"].map(|text| Some(text.into()));
+        for outcome in [
+            StepOutcome::Read { result: ItemResult::default(), changed: number },
+            StepOutcome::Staged {
+                result: ItemResult { revision: Some(Hlc(15)), value, reply, answer, expires_ms: 16 },
+                number,
+                snapshot,
+            },
+            StepOutcome::Committed { number, note: None },
+            StepOutcome::Committed { number, note: Some(note) },
+            StepOutcome::Refused(refused),
+            StepOutcome::Ended,
+            StepOutcome::Gone,
+        ] {
+            let sent = Stepped { outcome, ballot: Hlc(17) };
+            assert_eq!(stepped(wire_stepped(&sent)).unwrap(), sent);
+        }
+    }
+}
