@@ -129,11 +129,6 @@ pub(crate) fn revision_before(sim: &SimState, backup: &Backup) -> Option<Hlc> {
     revisions_before(sim, backup).map(|(_, revision)| revision).max()
 }
 
-/// The value of a linearizable key in a backup, or the last increment of its counter.
-pub(crate) fn latest_value(sim: &SimState, backup: &Backup, key: &Key) -> Option<u64> {
-    shown(&sim.plan, &backup.record(key), START_MS + backup.ended / MS)?.pop()
-}
-
 /// What a read of `record` returns at `wall_ms`, if the keyspace's plugin works.
 fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> ShownValues {
     let versions = record.versions();

@@ -3,7 +3,6 @@
 
 use super::TICKETS;
 use super::copies::ABANDONED;
-use super::transactions::Found;
 use crate::clients::{lists, number, numbers};
 use crate::fault::Fault;
 use crate::history::register::{Call, Expect, Value};
@@ -35,6 +34,9 @@ const REREAD_KEYS: usize = 8;
 const DEADLINES_MS: [Option<u64>; 4] = [Some(30), Some(100), Some(400), None];
 /// The deadline of a script's requests. Each has ended before the script's next step.
 const SCRIPTED_DEADLINE_MS: u64 = 100;
+
+/// What a consistent read has found in a key: its index, and its value with the revision.
+pub(super) type Found = (usize, Option<(u64, Hlc)>);
 
 /// A request that waits for its reply, or for its retry.
 #[derive(Debug)]

@@ -81,7 +81,7 @@ fn overtake_retry(world: &mut World, cast: Cast) {
     world.send_scripted(world.sim.owners(&world.sim.keys[cast.other])[0], cast.other, false);
 }
 
-/// A consistent read finds the pivot absent in both rounds. In between, it has a value, and the other key is read twice.
+/// A consistent read finds the pivot absent in both rounds. It has a value while the other key is read twice.
 fn write_between_reads(world: &mut World, cast: Cast) {
     let [to_pivot, to_other] = [cast.pivot, cast.other].map(|key| world.sim.owners(&world.sim.keys[key])[0]);
     let delete = world.write_of(cast.rival, cast, true);

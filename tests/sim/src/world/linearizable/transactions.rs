@@ -2,7 +2,7 @@
 //!
 //! The history has each item as a request for its key, with the times of the whole transaction.
 
-use super::clients::{PendingCall, shown_state};
+use super::clients::{Found, PendingCall, shown_state};
 use crate::clients::operators::TEMP_KEYSPACE;
 use crate::clients::{number, numbers};
 use crate::history::register::{Expect, Value};
@@ -25,8 +25,6 @@ const TRANSFERS_PERCENT: u64 = 70;
 /// The time in which all intents and notes must go once the cluster has recovered.
 const SETTLE_MS_MAX: u64 = 10_000;
 
-/// What a consistent read has found in a key: its index, and its value with the revision.
-pub(super) type Found = (usize, Option<(u64, Hlc)>);
 type Item = (TransactionItem, RegisterEvent);
 
 impl World {

@@ -6,12 +6,16 @@
 //!
 //! The other invariants see each item as a request for its key.
 
+use crate::clients::numbers;
+use crate::history::backups::Backup;
 use crate::history::register::{Expect, Value};
 use crate::history::serial::{Order, Step, Written};
 use crate::history::{RegisterEvent, ShownState};
-use crate::invariants::durability::backups;
 use crate::invariants::{Invariant, Verdict};
+use crate::mocks::data_types::{self, COUNTER_PLUGIN};
+use crate::plan::{MS, START_MS};
 use crate::sim_state::SimState;
+use mks_logic::model::id::Key;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -71,6 +75,14 @@ impl Sightings {
     }
 }
 
+/// The value of a key in a backup, or the last increment of its counter.
+fn latest_value(sim: &SimState, backup: &Backup, key: &Key) -> Value {
+    let version = backup.record(key).into_versions().pop()?;
+    let value = version.value.clone().filter(|_| !version.is_absent(START_MS + backup.ended / MS))?;
+    let shown = if sim.plan.is_typed() { data_types::view(COUNTER_PLUGIN, &[value]).ok()? } else { value };
+    numbers(&shown).last()
+}
+
 impl Invariant for Serializable {
     fn name(&self) -> &'static str {
         "serializable"
@@ -88,7 +100,7 @@ impl Invariant for Serializable {
         let order = Order::of(steps)?;
         for backup in sim.backups.iter().filter(|backup| backup.snapshot.is_some()) {
             sim.count_checks(1);
-            let values: Vec<Value> = sim.keys.iter().map(|key| backups::latest_value(sim, backup, key)).collect();
+            let values: Vec<Value> = sim.keys.iter().map(|key| latest_value(sim, backup, key)).collect();
             if let Some(split) = order.split_by(&values, backup.ended) {
                 return Err(format!("the backup from {} us has {values:?}, and so a part of {split:?}", backup.began));
             }
