@@ -20,7 +20,7 @@ use super::Subsystem;
 use super::acceptor::Acceptor;
 use super::hints::Hints;
 use super::tombstone_gc::TombstoneGc;
-use crate::cluster::RingDigest;
+use crate::cluster::{Keyspace, RingDigest};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::index::digest::key_hash;
@@ -437,9 +437,12 @@ impl Proposer {
         let commands: Vec<Command> =
             round.requests.iter().filter_map(|tag| Self::command(neighbors.ops, *tag).cloned()).collect();
         let keyspace = cx.view.keyspace(round.key.keyspace).ok();
-        let has_documents = keyspace.is_some_and(|keyspace| keyspace.has_documents() && !keyspace.quarantined);
+        let gets_item = |command: &Command| command.step.is_some() && command.action == Action::Read;
+        // A get that was queued before a quarantine must not return the stored state in place of the document.
+        let may_view = |keyspace: &Keyspace| !keyspace.quarantined || commands.iter().any(gets_item);
+        let has_documents = keyspace.is_some_and(|keyspace| keyspace.has_documents() && may_view(keyspace));
         let calls_plugin = |command: &Command| {
-            let shows_value = command.condition.is_some() || command.step.is_some() && command.action == Action::Read;
+            let shows_value = command.condition.is_some() || gets_item(command);
             command.action.is_typed() || command.question.is_some() || has_documents && shows_value
         };
         let needs_plugin = commands.iter().any(calls_plugin);
