@@ -15,6 +15,9 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
 
+/// An attempt may have lasted long only because its coordinator was suspended. Its death must not lock keys for long.
+const PATIENCE_ADDED_MAX_MS: u64 = 10_000;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Round {
     /// A transaction without writes reads all keys,
@@ -205,7 +208,7 @@ impl Transaction {
 
     fn stage(&self, attempt: Option<AttemptId>, at: usize) -> TransactionStep {
         // Waiters have aborted a slow attempt, or will abort this one too unless they wait longer.
-        let patience_ms = self.patience_ms + 2 * self.lasted_us / 1_000;
+        let patience_ms = self.patience_ms + PATIENCE_ADDED_MAX_MS.min(2 * self.lasted_us / 1_000);
         TransactionStep::Stage { attempt, age: self.age, patience_ms, position: at as u8 }
     }
 
