@@ -89,6 +89,13 @@ def conditions_hold_or_fail():
     assert failed.error.reason == "CONDITION_FAILED" and written.acks == 1
 
 
+def a_transaction_is_whole():
+    items = [models.TransactionItem(put="eve", value="new", if_absent=True), models.TransactionItem(get="bob")]
+    written, read = call("transact", body=items, keyspace="names").results
+    assert written.revision and read.value == "new"
+    assert call("transact", body=items[::-1], keyspace="names", status=412).error.item == 1
+
+
 def lists_have_their_keys():
     call("batch", "default", body=[models.Write(put="notes", sort=day, value="v") for day in ["1", "2"]])
     assert [item.sort for item in call("range_", "default", "notes", reverse=True).items] == ["2", "1"]
@@ -150,6 +157,7 @@ def the_node_describes_itself():
 values_keep_their_bytes()
 siblings_are_listed()
 conditions_hold_or_fail()
+a_transaction_is_whole()
 lists_have_their_keys()
 a_state_is_copied()
 a_counter_lives_in_a_new_keyspace()

@@ -59,6 +59,7 @@ fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
         "watch" | "ring" => "key",
         "import" => "import.jsonl",
         "batch" => "batch.jsonl",
+        "txn" => "batch.jsonl --keyspace counters",
         "apply" => "key add --keyspace counters",
         "view" | "counter add" | "counter get" => "key --keyspace counters",
         "set add" | "set rm" => "key item --keyspace sets",

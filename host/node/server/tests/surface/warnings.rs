@@ -144,11 +144,11 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
     });
     plugins.load(node.handle.state.load_full()).await.unwrap();
     let key = Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: "".into() };
-    edit_view(&node, |view| (view.sync.drifting, view.disputed) = (1, vec![key]));
+    edit_view(&node, |view| (view.sync.drifting, view.disputed, view.held) = (1, vec![key.clone()], vec![key]));
     let codes =
         [Code::PluginQuarantined, Code::PluginMissing, Code::PluginRounds, Code::PluginDrift, Code::KeyDisputed];
     seen.everywhere(&node, &codes).await;
-    seen.everywhere(&node, &[Code::DiskFull, Code::EngineMemoryFull]).await;
+    seen.everywhere(&node, &[Code::DiskFull, Code::EngineMemoryFull, Code::TransactionStuck]).await;
 }
 
 async fn of_rebuilds(seen: &mut Seen) {
