@@ -1,11 +1,11 @@
 //! Tests of schedules and restores in the cluster state.
 
 use super::{formed, keyspace};
-use crate::cluster::{BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, KeptPeriods, ScheduleOptions};
+use crate::cluster::{BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, KeptPeriods, ScheduleOptions, TRANSACTION_LEVEL};
 use crate::cluster::{
     BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceMode, RestoreMode, State, Timing,
 };
-use crate::model::id::KeyspaceId;
+use crate::model::id::{Epoch, KeyspaceId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -210,4 +210,16 @@ fn the_history_has_backups_by_hand_and_the_turns_of_a_schedule() {
         [r#"backups to "offsite" were scheduled"#],
         "as nodes of 0.4.0 have it"
     );
+}
+
+#[test]
+fn the_stored_forms_of_snapshots_stay_compatible() {
+    let changes =
+        (BackupChange::OpenSnapshot { backup: 7, anew: true, at_ms: 5 }, BackupChange::CloseSnapshot { backup: 7 });
+    let mut state = State { level: TRANSACTION_LEVEL, ..formed() };
+    apply(&mut state, changes.0.clone()).unwrap();
+    state.snapshots[0].epoch = Epoch(9);
+    let (stored, fixture) = ((changes, state.snapshots), b"\x0f\x07\x01\x05\x10\x07\x01\x07\x09\x05");
+    assert_eq!(postcard::to_vec(&stored).unwrap(), fixture);
+    assert_eq!(postcard::from_bytes(fixture), Ok(stored));
 }
