@@ -39,6 +39,30 @@ impl KeyArgs {
     }
 }
 
+/// The options that make a repeated command take effect once.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct RequestIdArgs {
+    /// Idempotency key, best a UUIDv7 made just before, or 32 hex digits: a command that is repeated with it takes
+    /// effect once
+    #[arg(long, value_parser = units::request_id, value_name = "ID")]
+    request_id: Option<[u8; 16]>,
+    /// The idempotency key was sent before. Needed only for a key that is no UUIDv7
+    #[arg(long, requires = "request_id")]
+    retried: bool,
+}
+
+impl RequestIdArgs {
+    /// A script repeats its command unchanged, so a request id marks a possible retry.
+    pub(super) fn options(&self) -> WriteOptions {
+        WriteOptions {
+            request_id: self.request_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
+            retried: self.retried,
+            may_be_first: self.request_id.is_some() && !self.retried,
+            ..WriteOptions::default()
+        }
+    }
+}
+
 /// Options of a write. The keyspace and the node have defaults for them.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WriteArgs {
@@ -51,13 +75,8 @@ pub(crate) struct WriteArgs {
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) deadline: Option<Duration>,
-    /// Idempotency key, best a UUIDv7 made just before, or 32 hex digits: a command that is repeated with it takes
-    /// effect once
-    #[arg(long, value_parser = units::request_id, value_name = "ID")]
-    request_id: Option<[u8; 16]>,
-    /// The idempotency key was sent before. Needed only for a key that is no UUIDv7
-    #[arg(long, requires = "request_id")]
-    retried: bool,
+    #[command(flatten)]
+    id: RequestIdArgs,
     /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
     /// may miss the write until they have delivered it
     #[arg(long)]
@@ -117,33 +136,26 @@ impl ConditionArgs {
 
 impl WriteArgs {
     pub(crate) fn options(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
+        WriteOptions { may_be_first: false, ..self.deduplicated(ttl, context) }
+    }
+
+    /// The options of a write that nodes may deduplicate.
+    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
         WriteOptions {
             context: context.cloned().unwrap_or_default(),
             w: self.w,
             durability: durability(self.durability).into(),
             deadline_ms: self.deadline.map(millis),
             ttl_ms: ttl.map(millis),
-            request_id: self.request_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
             sloppy: self.sloppy,
-            retried: self.retried,
             node_confirms: self.node_confirms.unwrap_or_default(),
-            expires_ms: None,
-            session: Bytes::new(),
-            required_level: 0,
-            may_be_first: false,
-            last_seen: None,
             region: self.region.clone().unwrap_or_default(),
+            ..self.id.options()
         }
     }
 
-    /// The options of a write that nodes may deduplicate. A script repeats its command unchanged, so a request id marks
-    /// a possible retry.
-    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
-        WriteOptions { may_be_first: self.request_id.is_some() && !self.retried, ..self.options(ttl, context) }
-    }
-
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {
-        self.request_id
+        self.id.request_id
     }
 }
 
@@ -192,8 +204,7 @@ mod tests {
             w: None,
             durability: None,
             deadline: None,
-            request_id: None,
-            retried: false,
+            id: RequestIdArgs::default(),
             sloppy: false,
             node_confirms: None,
             region: None,

@@ -1,10 +1,9 @@
 //! `mks txn`: reads a transaction from JSON lines or a JSON array, and prints its results.
 
-use super::args::millis;
+use super::args::{RequestIdArgs, millis};
 use super::put_get::input;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
-use crate::ui::units;
 use bytes::Bytes;
 use clap::Args;
 use mks_client::{Client, duration};
@@ -37,26 +36,15 @@ pub(crate) struct TxnArgs {
     /// Longest time that the node waits for keys and owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
-    /// Idempotency key, best a UUIDv7 made just before, or 32 hex digits: a command that is repeated with it takes
-    /// effect once
-    #[arg(long, value_parser = units::request_id, value_name = "ID")]
-    request_id: Option<[u8; 16]>,
-    /// The idempotency key was sent before. Needed only for a key that is no UUIDv7
-    #[arg(long, requires = "request_id")]
-    retried: bool,
+    #[command(flatten)]
+    id: RequestIdArgs,
 }
 
 pub(crate) async fn txn(client: &Client, args: &TxnArgs, output: &Output) -> Result<(), Failure> {
     let text = input(Some(args.file.as_path()).filter(|path| path.as_os_str() != "-"), Some("-"))?;
     let items = parse(&text, Some(&args.keyspace)).map_err(|fault| Failure::refused(fault.into()))?;
     let keys: Vec<Key> = items.iter().filter_map(|item| item.key.clone()).collect();
-    let options = WriteOptions {
-        deadline_ms: args.deadline.map(millis),
-        request_id: args.request_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
-        retried: args.retried,
-        may_be_first: args.request_id.is_some() && !args.retried,
-        ..WriteOptions::default()
-    };
+    let options = WriteOptions { deadline_ms: args.deadline.map(millis), ..args.id.options() };
     let results = client.transact_with(items, options).await?.results;
     output.result(&committed_json(&results), |_| match &results[..] {
         [] => "OK, committed; the results of its items are no longer known".to_owned(),
