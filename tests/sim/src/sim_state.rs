@@ -75,8 +75,8 @@ pub struct SimState {
     pub w_min: u8,
     /// The total idle time that the simulator jumped over. The global clock `now_us` includes this time.
     pub skipped_us: u64,
-    /// For each key, the latest timestamp that tombstone GC has purged. A key is given by its index in `keys`.
-    pub purged: BTreeMap<usize, Hlc>,
+    /// For each key, the latest timestamp that tombstone GC has purged.
+    pub purged: BTreeMap<Key, Hlc>,
     /// The run does not end until tombstone GC has reached this epoch in every partition.
     pub gc_goal: Option<Epoch>,
     pub ill: Option<IllNode>,
@@ -105,8 +105,8 @@ impl SimState {
             let records: Vec<_> = owners.iter().map(|owner| self.machine(*owner).disk.record(&engine_key)).collect();
             // One owner may have purged what another one is about to.
             let now_ms = self.plan.start_ms + self.now_us / 1_000;
-            let is_being_purged = records.iter().all(|record| record.is_absent(now_ms))
-                && self.keys.iter().position(|known| known == key).is_some_and(|at| self.purged.contains_key(&at));
+            let is_absent = records.iter().all(|record| record.is_absent(now_ms));
+            let is_being_purged = is_absent && self.purged.contains_key(key);
             if !is_being_purged && records.windows(2).any(|pair| pair[0].digest() != pair[1].digest()) {
                 return Err(format!("the owners {owners:?} of {key:?} hold {records:?}"));
             }
@@ -149,7 +149,7 @@ impl SimState {
     /// Whether a purged tombstone supersedes the write with timestamp `written`. `key` is an index into `keys`.
     #[must_use]
     pub fn is_purged(&self, key: usize, written: Hlc) -> bool {
-        self.purged.get(&key).is_some_and(|purged| written <= *purged)
+        self.purged.get(&self.keys[key]).is_some_and(|purged| written <= *purged)
     }
 
     /// The machines that are in service, including crashed machines that will restart.

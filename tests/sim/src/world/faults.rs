@@ -5,7 +5,7 @@ mod old_disks;
 mod damage;
 mod lone_owners;
 mod releases;
-mod drops;
+pub(super) mod drops;
 mod access;
 mod illness;
 mod validators;

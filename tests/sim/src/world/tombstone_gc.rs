@@ -10,7 +10,7 @@ use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use mks_logic::cluster::{Entry, PurgeRule};
 use mks_logic::index::tombstones;
-use mks_logic::model::id::{NodeId, PartitionId};
+use mks_logic::model::id::{Key, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
@@ -168,21 +168,24 @@ impl World {
     /// Runs a tombstone GC job, and reports each purged record to the simulator's invariant checkers.
     fn gc_work(&mut self, id: NodeId, work: &GcWork) -> GcOutcome {
         let purged = if let GcWork::Purge(purge) = work { Some(purge.partition) } else { None };
-        let record =
-            |sim: &SimState, key: usize| sim.machine(id).disk.record(&sim.keys[key].engine_key(PARTITION_BITS));
-        let is_within = |key: &usize| Some(self.sim.keys[*key].place(PARTITION_BITS).partition) == purged;
-        let keys = (0..self.sim.keys.len()).filter(is_within);
-        let before: Vec<(usize, Record)> = keys.map(|key| (key, record(&self.sim, key))).collect();
+        let record = |sim: &SimState, key: &Key| sim.machine(id).disk.record(&key.engine_key(PARTITION_BITS));
+        // An aborted transaction also leaves tombstones in the temporary keyspace.
+        let keys = self.sim.keys.iter().cloned().chain(self.temp_keys(id));
+        let keys = keys.filter(|key| Some(key.place(PARTITION_BITS).partition) == purged);
+        let before: Vec<(Record, Key)> = keys.map(|key| (record(&self.sim, &key), key)).collect();
         let outcome = purge::work(self.machine(id).ports(), work);
-        for (key, before) in before {
+        for (before, key) in before {
             let Some(timestamp) = before.latest() else { continue };
-            if !record(&self.sim, key).is_empty() {
+            if !record(&self.sim, &key).is_empty() {
                 continue;
             }
-            self.note(|| format!("{id} purges key {key}: {before:?}"));
+            let position = self.sim.keys.iter().position(|known| *known == key);
             let known = self.sim.purged.entry(key).or_default();
             *known = timestamp.max(*known);
-            self.check(|invariant, sim| invariant.purged(sim, id, key, &before));
+            if let Some(key) = position {
+                self.note(|| format!("{id} purges key {key}: {before:?}"));
+                self.check(|invariant, sim| invariant.purged(sim, id, key, &before));
+            }
         }
         outcome
     }

@@ -20,7 +20,17 @@ const KEYS: u64 = 12;
 /// The number of concurrent writes that the simulator sends to the temporary keyspace at a time.
 const WRITES: u64 = 5;
 
+pub(crate) fn temp_key(keyspace: KeyspaceId, number: u64) -> Key {
+    Key { keyspace, partition_key: format!("trial {number}").into(), sort_key: "".into() }
+}
+
 impl World {
+    /// The keys of the temporary keyspace that `node` knows.
+    pub(crate) fn temp_keys(&self, node: NodeId) -> impl Iterator<Item = Key> {
+        let keyspace = self.sim.machine(node).state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
+        keyspace.into_iter().flat_map(|keyspace| (0..KEYS).map(move |number| temp_key(keyspace, number)))
+    }
+
     /// Creates the temporary keyspace, or sometimes drops and recreates it. Then sends writes to the keyspace.
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
@@ -39,9 +49,7 @@ impl World {
             // was in flight during a drop.
             let resolved = self.sim.machine(node).state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
-            let partition_key = format!("trial {}", (number >> 8).wrapping_add(i) % KEYS);
-            let sort_key = "".into();
-            let key = Key { keyspace, partition_key: partition_key.into(), sort_key };
+            let key = temp_key(keyspace, (number >> 8).wrapping_add(i) % KEYS);
             let value = (number ^ i).to_be_bytes().to_vec().into();
             let request =
                 Request { quorum: i.is_multiple_of(2).then_some(1), ..Request::new(Operation::Put { key, value }) };

@@ -9,9 +9,10 @@ use crate::history::register::{Expect, Value};
 use crate::history::{RegisterEvent, ShownState};
 use crate::plan::{DEADLINE_MS, MS, START_MS};
 use crate::world::World;
+use crate::world::faults::drops::temp_key;
 use bytes::Bytes;
 use mks_logic::cluster::TRANSACTION_LEVEL;
-use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::id::NodeId;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::{OpError, WriteEffect};
@@ -123,7 +124,7 @@ impl World {
     fn temp_item(&mut self) -> Option<TransactionItem> {
         let rng = &mut self.registers.rng;
         let (keyspace, _) = self.sim.log.state.keyspace(TEMP_KEYSPACE).filter(|_| rng.chance(40))?;
-        let key = Key { keyspace, partition_key: format!("trial {}", rng.below(4)).into(), sort_key: Bytes::new() };
+        let key = temp_key(keyspace, rng.below(4));
         Some(TransactionItem { action: ItemAction::Put(Bytes::from_static(&[0; 8])), ..TransactionItem::of(key) })
     }
 

@@ -62,11 +62,7 @@ impl Invariant for Timestamps {
             }
             let latest = disk.synced_record(&key).latest().unwrap_or_default();
             let known = self.synced.entry((node, key)).or_default();
-            let position = sim.keys.iter().position(|key| *key == job.write.key);
-            // An aborted transaction also leaves tombstones in the temporary keyspace, whose purges nobody records.
-            let watermark = sim.log.state.watermark(job.write.key.place(PARTITION_BITS).partition);
-            let may_be_purged = sim.plan.has_transactions() && *known <= watermark.clock;
-            let is_purged = position.map_or(may_be_purged, |at| sim.is_purged(at, *known));
+            let is_purged = sim.purged.get(&job.write.key).is_some_and(|purged| *known <= *purged);
             if latest < *known && !sim.excuses(Excuse::Purged, is_purged) {
                 return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.write.key));
             }
