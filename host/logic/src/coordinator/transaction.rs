@@ -384,3 +384,30 @@ impl Transaction {
         if self.answer(Err(error)) && has_intents { self.abort() } else { self.round = Round::Done }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::operation::transaction::ItemAction;
+    use crate::testing::key;
+
+    /// The patience of the second attempt, if waiters abort the first one after `lasted_ms`.
+    fn next_patience_ms(lasted_ms: u64) -> u64 {
+        let delete = TransactionItem { action: ItemAction::Delete, ..TransactionItem::of(key("a")) };
+        let mut transaction = Transaction::new(vec![delete], Age::default(), 1_000, OpError::NoOwner);
+        let staged = StepOutcome::Staged { result: ItemResult::default(), number: Hlc(1), snapshot: Epoch(0) };
+        for (now_ms, outcome) in [(0, staged), (lasted_ms, StepOutcome::Gone)] {
+            transaction.take_step().unwrap();
+            transaction.answered(now_ms * 1_000, 0, Ok(Stepped { outcome, ballot: Hlc(1) }));
+        }
+        match transaction.take_step() {
+            Some((0, KeyStep { step: TransactionStep::Stage { patience_ms, .. }, .. })) => patience_ms,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn an_aborted_attempt_raises_the_patience_by_at_most_ten_seconds() {
+        assert_eq!([0, 1_500, 3_600_000].map(next_patience_ms), [1_000, 4_000, 11_000]);
+    }
+}

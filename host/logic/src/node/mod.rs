@@ -406,6 +406,11 @@ impl Node {
         self.ops.unreplied()
     }
 
+    /// The operations that count towards [`Limits::operations_max`]: those that run, and those that are reserved.
+    pub(crate) fn operations_taken(&self) -> usize {
+        self.operations() + self.transactions.reserved_operations()
+    }
+
     /// Counts the operations, disk jobs and timers that are in progress on this node.
     #[must_use]
     pub fn load(&self) -> Load {
@@ -423,6 +428,7 @@ impl Node {
             hedges: self.ops.hedges.len(),
             rounds: self.proposer.len(),
             transactions: self.transactions.len(),
+            settlements: self.transactions.settlements(),
             repairs: self.repairs.len(),
             hint_jobs: self.hints.jobs(),
         }

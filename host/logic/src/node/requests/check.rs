@@ -71,7 +71,7 @@ impl Node {
     /// A request may then take one further operation: the batch that collects its items, or the read before a plugin
     /// call. A request that starts this read only later must pass the check again.
     pub(crate) fn check_capacity(&self, more: usize) -> Result<(), OpError> {
-        let running = self.operations();
+        let running = self.operations_taken();
         let is_full = running > 0 && running + more > self.view.limits.operations_max;
         if is_full { Err(self.busy()) } else { Ok(()) }
     }

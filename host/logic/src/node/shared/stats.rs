@@ -96,6 +96,8 @@ pub struct Load {
     pub rounds: usize,
     /// Transactions that the node coordinates or settles.
     pub transactions: usize,
+    /// Those of them that it settles.
+    pub settlements: usize,
     /// Read repairs in flight.
     pub repairs: usize,
     /// Unfinished disk jobs of hinted handoff.

@@ -20,7 +20,7 @@ use super::Subsystem;
 use super::acceptor::Acceptor;
 use super::hints::Hints;
 use super::tombstone_gc::TombstoneGc;
-use crate::cluster::{Keyspace, RingDigest};
+use crate::cluster::RingDigest;
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::index::digest::key_hash;
@@ -433,20 +433,21 @@ impl Proposer {
         promise: CachedPromise,
         has_prepared: bool,
     ) {
+        // Without the keyspace, a stored state would pass for a value. The next start fails all requests.
+        let Ok(keyspace) = cx.view.keyspace(round.key.keyspace) else {
+            return neighbors.actions.push(RoundAction::Start { key: round.key, above: round.ballot });
+        };
         round.requests.retain(|tag| neighbors.ops.contains(tag));
         let commands: Vec<Command> =
             round.requests.iter().filter_map(|tag| Self::command(neighbors.ops, *tag).cloned()).collect();
-        let keyspace = cx.view.keyspace(round.key.keyspace).ok();
         let gets_item = |command: &Command| command.step.is_some() && command.action == Action::Read;
         // A get that was queued before a quarantine must not return the stored state in place of the document.
-        let may_view = |keyspace: &Keyspace| !keyspace.quarantined || commands.iter().any(gets_item);
-        let has_documents = keyspace.is_some_and(|keyspace| keyspace.has_documents() && may_view(keyspace));
+        let has_documents = keyspace.has_documents() && (!keyspace.quarantined || commands.iter().any(gets_item));
         let calls_plugin = |command: &Command| {
             let shows_value = command.condition.is_some() || gets_item(command);
             command.action.is_typed() || command.question.is_some() || has_documents && shows_value
         };
-        let needs_plugin = commands.iter().any(calls_plugin);
-        let plugin = keyspace.map(|keyspace| keyspace.policy().resolver);
+        let plugin = commands.iter().any(calls_plugin).then(|| keyspace.policy().resolver);
         let CachedPromise { ballot, epoch, base, purged } = promise.clone();
         debug_assert!(base.as_ref().is_none_or(|base| base.written < ballot), "the ballots of a key rise");
         let key_hash = key_hash(&round.key.engine_key(cx.view.state.partition_bits));
@@ -465,19 +466,9 @@ impl Proposer {
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
         let tag = self.enter_step(cx, round, RoundStage::Decide { promise, has_prepared });
-        match plugin {
-            Some(plugin) if needs_plugin => {
-                let job = cx.new_job(JobFor::Own(tag));
-                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob {
-                    job,
-                    plugin,
-                    has_documents,
-                    draft,
-                    until,
-                }))));
-            }
-            _ => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
-        }
+        let Some(plugin) = plugin else { return self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)) };
+        let job = cx.new_job(JobFor::Own(tag));
+        cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob { job, plugin, has_documents, draft, until }))));
     }
 
     /// Proposes the version that a round's requests have produced, unless the round can answer without a write.

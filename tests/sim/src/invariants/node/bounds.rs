@@ -54,18 +54,23 @@ impl Invariant for Bounds {
         let limits = &sim.plan.limits;
         // A node may legitimately exceed its load limits in four cases:
         // - Repairing a local record may queue one extra disk task for each sibling.
-        // - An idle node accepts one batch even if its items alone exceed the limit on operations.
+        // - An idle node accepts one batch or transaction even if its items alone exceed the limit on operations.
         // - The last request that a node admits may take one further operation: the batch that collects its items, or
         //   the read before a plugin call. So may each request of a backup: the read that confirms a linearizable key.
-        // - A transaction is admitted once. Each of its rounds, and of those that settle one, has a step for each key.
+        // - Nothing refuses the steps that free a key for the requests that wait for it.
         let settling = self.settling.entry(node).or_default();
         for effect in effects {
             if let Effect::Send { to, message: Message::Forwarded { tag, .. } } = effect {
                 settling.remove(&(*to, *tag));
             }
         }
-        let steps = settling.len() + load.transactions * sim.keys.len();
-        let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
+        let items = match sim.plan.workload {
+            // One item may be in the temporary keyspace.
+            _ if sim.plan.has_transactions() => sim.keys.len() + 1,
+            Workload::Batches | Workload::Sets => sim.keys.len(),
+            _ => 1,
+        };
+        let steps = settling.len() + load.settlements * items;
         let further = if sim.plan.backups { limits.operations_max } else { 1 };
         let first_request = self.first_requests.get(&node).copied().unwrap_or(0);
         let operations = limits.operations_max.max(items).max(first_request) + further + steps;

@@ -10,7 +10,7 @@ use crate::protocol::request::{CallPart, Request};
 /// Borrows what the operations of a node use. A method would borrow the whole node, including its admission.
 macro_rules! usage {
     ($node:ident) => {
-        Usage { limits: &$node.view.limits, operations: $node.ops.unreplied(), bytes: $node.ops.unreplied_bytes() }
+        Usage { limits: &$node.view.limits, operations: $node.operations_taken(), bytes: $node.ops.unreplied_bytes() }
     };
 }
 

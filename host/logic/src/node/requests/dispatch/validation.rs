@@ -172,6 +172,7 @@ impl Node {
                 if let Some((at, error)) = verdicts.into_iter().find_map(|(at, verdict)| Some((at, verdict.err()?))) {
                     return Err(with_retry(error, request.retried).of_item(at as usize));
                 }
+                self.check_capacity(self.operations_of(&request))?;
                 self.start_transaction(step, (waiter, deadline), request);
                 Ok(())
             }

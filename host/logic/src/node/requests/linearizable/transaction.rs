@@ -28,6 +28,9 @@ const SETTLING_MAX: usize = 256;
 pub(crate) struct Transactions {
     running: BTreeMap<Tag, Box<Running>>,
     settling: BTreeSet<(Key, AttemptId)>,
+    /// The items of the transactions that this node coordinates, and their unanswered steps.
+    items: usize,
+    steps: usize,
 }
 
 #[derive(Debug)]
@@ -44,6 +47,7 @@ enum Purpose {
     Coordinate {
         client: Option<Client>,
         request: Box<Request>,
+        items: usize,
     },
     Settle {
         found: (Key, AttemptId),
@@ -63,6 +67,15 @@ impl Transactions {
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
+
+    pub(crate) fn settlements(&self) -> usize {
+        self.settling.len()
+    }
+
+    /// The operations that must stay free, because a later round takes one for each item and can't wait for it.
+    pub(crate) const fn reserved_operations(&self) -> usize {
+        self.items.saturating_sub(self.steps)
+    }
 }
 
 impl Node {
@@ -78,7 +91,8 @@ impl Node {
         let id = super::queue::transaction_id(request.request_id.unwrap_or_default(), &items);
         let age = Age { began_ms: self.view.cluster_time(step.now).unix_ms(), id };
         let patience_ms = PATIENCE_MIN_MS + ROUND_TRIPS * self.round_trip_us(step, &items) / 1_000;
-        let purpose = Purpose::Coordinate { client: Some(client), request: Box::new(request) };
+        let purpose = Purpose::Coordinate { client: Some(client), request: Box::new(request), items: items.len() };
+        self.transactions.items += items.len();
         self.run_transaction(step, Transaction::new(items, age, patience_ms, unknown), purpose);
     }
 
@@ -132,6 +146,7 @@ impl Node {
             Answer::Stepped(stepped) => Ok(*stepped),
             _ => Err(OpError::NoOwner),
         });
+        self.transactions.steps -= usize::from(matches!(running.purpose, Purpose::Coordinate { .. }));
         running.transaction.answered(step.now.mono_us, position, answer);
         if !running.is_sending {
             self.advance_transaction(step, tag);
@@ -149,6 +164,7 @@ impl Node {
                 self.stats.transactions.conflicts += running.transaction.restarts();
                 self.reply(step, waiter, reply);
             } else if let Some((position, next)) = running.transaction.take_step() {
+                self.transactions.steps += usize::from(matches!(running.purpose, Purpose::Coordinate { .. }));
                 let waiter = Waiter::Step { transaction: tag, position };
                 if let Err(error) = self.send_step(step, tag, waiter, next) {
                     self.reply(step, waiter, Err(error));
@@ -173,7 +189,7 @@ impl Node {
         let Some(running) = self.transactions.running.get(&tag) else { return Err(OpError::NoOwner) };
         let mut request = Request::new(Operation::Step(Box::new(next)));
         let mut deadline = step.now.mono_us + request.allowed_us(&self.view.limits);
-        if let Purpose::Coordinate { client, request: whole } = &running.purpose {
+        if let Purpose::Coordinate { client, request: whole, .. } = &running.purpose {
             let Request { request_id, retried, first_arrived_ms, connection, .. } = **whole;
             request = Request { request_id, retried, first_arrived_ms, connection, ..request };
             deadline = client.map_or(deadline, |(_, deadline)| deadline);
@@ -190,10 +206,13 @@ impl Node {
 
     fn end_transaction(&mut self, tag: Tag) {
         let Some(ended) = self.transactions.running.remove(&tag) else { return };
-        if let Purpose::Settle { found, .. } = &ended.purpose {
-            self.transactions.settling.remove(found);
-            if ended.transaction.is_settled() {
-                self.acceptor.unsettled.settled(&found.0, &found.1);
+        match &ended.purpose {
+            Purpose::Coordinate { items, .. } => self.transactions.items -= items,
+            Purpose::Settle { found, .. } => {
+                self.transactions.settling.remove(found);
+                if ended.transaction.is_settled() {
+                    self.acceptor.unsettled.settled(&found.0, &found.1);
+                }
             }
         }
     }

@@ -15,7 +15,7 @@ const READS_MAX: usize = 128;
 
 impl Node {
     pub(super) fn confirming_reads_max(&self) -> usize {
-        self.view.limits.operations_max.saturating_sub(self.operations()).clamp(1, READS_MAX)
+        self.view.limits.operations_max.saturating_sub(self.operations_taken()).clamp(1, READS_MAX)
     }
 
     /// Starts a linearizable read of each key, for the page `tag`.

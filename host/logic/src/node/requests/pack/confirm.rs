@@ -64,7 +64,7 @@ impl Node {
 
     /// Starts the next reads of a page if none is running, or else answers with it.
     pub(super) fn confirm_next_records(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let free = self.view.limits.operations_max.saturating_sub(self.operations()).clamp(1, READS_MAX);
+        let free = self.view.limits.operations_max.saturating_sub(self.operations_taken()).clamp(1, READS_MAX);
         let Some(Op { deadline, kind: OpKind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let Some(Confirming { page, unread, running: running @ 0, until }) = &mut op.confirming else { return };
         if unread.is_empty() || step.now.mono_us > *until {

@@ -72,7 +72,7 @@ impl Proposer {
         latest: Hlc,
     ) -> Reply {
         let acks = round.votes.acks();
-        let is_typed = view.keyspace(round.key.keyspace).is_ok_and(|keyspace| keyspace.typed());
+        let is_plain = view.keyspace(round.key.keyspace).is_ok_and(|keyspace| !keyspace.typed());
         match result {
             Decided::Read(value) => Ok(found(value.map(|value| Version { written: latest, ..value }), latest)),
             Decided::Applied { answer: None, .. } if command.question.is_some() => Err(OpError::Invalid(
@@ -94,7 +94,7 @@ impl Proposer {
             Decided::ConditionFailed(current) => {
                 // The stored state of a data type means nothing to a client, so return only its revision.
                 let shown = |version: Version| {
-                    let value = if is_typed { None } else { version.value };
+                    let value = version.value.filter(|_| is_plain);
                     Box::new(Version { value, written: latest, ..version })
                 };
                 Err(OpError::ConditionFailed { current: current.map(shown) })

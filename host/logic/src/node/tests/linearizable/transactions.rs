@@ -159,6 +159,35 @@ fn transactions_that_want_each_others_keys_all_commit_without_a_timer() {
 }
 
 #[test]
+fn a_node_admits_only_the_transactions_whose_later_rounds_fit() {
+    let mut register = Register::new();
+    let limits = Limits { operations_max: 20, ..Limits::default() };
+    register.cluster.restart(1, &limits);
+    register.cluster.advance(1_000);
+    for number in 0..4 {
+        let put = |item| register.item(&format!("{number} {item}"), ItemAction::Put("v".into()));
+        let request = transaction((0..10).map(put).collect::<Vec<_>>());
+        register.cluster.feed(NodeId(1), Input::Client { ticket: Ticket(number), request });
+    }
+    let load = register.cluster.nodes[&NodeId(1)].0.load();
+    assert_eq!((load.transactions, load.waiting), (2, 2));
+    register.cluster.deliver();
+    assert_eq!(register.cluster.replies.iter().filter(|(_, reply)| reply.is_ok()).count(), 4);
+}
+
+#[test]
+fn a_read_whose_keyspace_is_dropped_during_its_round_returns_no_stored_value() {
+    let mut register = Register::new();
+    register.write(0, "stored", None);
+    register.submit(0, transaction([register.item("k", ItemAction::Get)]));
+    for (from, to, message) in core::mem::take(&mut register.cluster.wire) {
+        register.cluster.feed(to, Input::Peer { from, clock: register.cluster.clocks(from), message });
+    }
+    register.cluster.apply(&Entry::DropKeyspace { keyspace: "locks".into(), seen: None });
+    assert!(matches!(register.cluster.replies[..], [(_, Err(_))]), "{:?}", register.cluster.replies);
+}
+
+#[test]
 fn a_backup_reads_the_values_from_before_its_snapshot() {
     let (mut register, _) = with_old_values();
     let change = BackupChange::OpenSnapshot { backup: 7, anew: true, at_ms: register.cluster.now.wall_ms };
