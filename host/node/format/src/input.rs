@@ -38,6 +38,7 @@ struct Write {
     if_absent: Option<bool>,
     if_present: Option<bool>,
     /// A string, because many JSON libraries round numbers above 2^53.
+    #[serde(default, deserialize_with = "null_as_empty")]
     if_revision: Option<String>,
 }
 
@@ -86,19 +87,23 @@ pub fn write(text: &str, keyspace: &str) -> Result<BatchIfItem, String> {
     let context = context.map_err(|error| error.to_string())?.unwrap_or_default();
     let key = Some(Key { keyspace: keyspace.to_owned(), partition_key, sort_key });
     let item = Some(BatchItem { key, value, context, expires_ms: write.expires_ms.map(|ms| ms.0) });
-    Ok(BatchIfItem { item, condition: condition(write.if_absent, write.if_present, write.if_revision)? })
+    Ok(BatchIfItem { item, condition: condition(write.if_absent, write.if_present, write.if_revision.as_deref())? })
+}
+
+/// Tells null from a missing field. A program gets null for the revision of an absent key, and still wants a condition.
+fn null_as_empty<'de, D: serde::Deserializer<'de>>(field: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(Option::deserialize(field)?.unwrap_or_default()))
 }
 
 /// Parses the fields `if_absent`, `if_present` and `if_revision`.
-fn condition(
-    absent: Option<bool>,
-    present: Option<bool>,
-    revision: Option<String>,
-) -> Result<Option<Condition>, String> {
+fn condition(absent: Option<bool>, present: Option<bool>, revision: Option<&str>) -> Result<Option<Condition>, String> {
     let when = match (absent, present, revision) {
         (None, None, None) => return Ok(None),
-        (Some(true), None, None) => When::Absent(true),
-        (None, Some(true), None) => When::Present(true),
+        (Some(true), None, None | Some("")) => When::Absent(true),
+        (None, Some(true), None | Some("")) => When::Present(true),
+        (None, None, Some("")) => {
+            return Err("\"if_revision\" is null or empty; for an absent key, use \"if_absent\": true".into());
+        }
         (None, None, Some(text)) => {
             When::Revision(text.parse().map_err(|_| "\"if_revision\" is not the revision of a read")?)
         }
@@ -216,6 +221,7 @@ mod tests {
             (r#"{"put": "a", "valeu": "1"}"#, "unknown field `valeu`"),
             (r#"{"delete": "a", "if_absent": false}"#, "a condition is one of"),
             (r#"{"delete": "a", "if_present": true, "if_revision": "1"}"#, "a condition is one of"),
+            (r#"{"delete": "a", "if_revision": null}"#, "for an absent key"),
             (r#"{"delete": "a", "if_revision": 1}"#, "expected a string"),
             (r#"{"put": "a", "value": "", "expires_ms": 0.5}"#, "a whole number"),
             ("put a 1", "expected"),

@@ -5,7 +5,7 @@
 //! {"apply": "lamp", "keyspace": "shelves", "operation": "take 2"}
 //! ```
 
-use super::{WholeNumber, condition, either, elements, object};
+use super::{WholeNumber, condition, either, elements, null_as_empty, object};
 use crate::fault::{Fault, Reason};
 use crate::items;
 use mks_logic::protocol::operation::transaction::{BYTES_MAX, ITEMS_MAX};
@@ -44,6 +44,7 @@ struct Fields {
     keep_ttl: Option<bool>,
     if_absent: Option<bool>,
     if_present: Option<bool>,
+    #[serde(default, deserialize_with = "null_as_empty")]
     if_revision: Option<String>,
 }
 
@@ -98,7 +99,7 @@ fn item(text: &str, keyspace: Option<&str>) -> Result<TransactItem, String> {
     let sort_key = either(fields.sort, fields.sort_base64, "sort")?.unwrap_or_default();
     Ok(TransactItem {
         key: Some(Key { keyspace, partition_key, sort_key }),
-        condition: condition(fields.if_absent, fields.if_present, fields.if_revision)?,
+        condition: condition(fields.if_absent, fields.if_present, fields.if_revision.as_deref())?,
         // A question reads the key through its data type, instead of the value.
         action: action.filter(|_| verb != "get" || question.is_none()),
         question,
@@ -165,6 +166,7 @@ mod tests {
             (r#"{"put": "a"}"#, "needs \"value\""),
             (r#"{"apply": "a", "value": "add 1"}"#, "needs \"operation\""),
             (r#"{"check": "a", "value": "1"}"#, "\"check\" takes neither"),
+            (r#"{"check": "a", "keyspace": "k", "if_revision": null}"#, "for an absent key"),
             (r#"{"get": "a"}"#, "needs \"keyspace\""),
             (r#"{"get": "a", "context": ""}"#, "unknown field `context`"),
         ] {
