@@ -5,6 +5,7 @@ use crate::linearizable::KEYSPACE;
 use mks_client::request_id;
 use mks_tests_cluster::{Cluster, curl, mks_binary, mks_json, run};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// Sends a transaction with an optional request id. Returns the HTTP status or the exit code, and the JSON.
 type Send = fn(&Cluster, &Value, Option<&str>) -> (i32, Value);
@@ -24,6 +25,10 @@ fn by_command(cluster: &Cluster, items: &Value, id: Option<&str>) -> (i32, Value
     let output = run(mks_binary(), &arguments, lines.join("\r\n").as_bytes());
     let json = serde_json::from_slice(&output.stdout).or_else(|_| serde_json::from_str(&output.stderr));
     (output.status, json.unwrap_or_else(|error| panic!("{error}: {output:?}")))
+}
+
+fn hex(id: &[u8]) -> String {
+    id.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -46,7 +51,7 @@ async fn a_checkout_over_http_and_by_command_takes_effect_once_or_not_at_all() {
         let shelf = |operation| json!({ "apply": name, "keyspace": "shelves", "operation": operation });
         results(json!([shelf("add 3")]), None);
 
-        let id: String = request_id().iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex(&request_id());
         let bought = results(json!([order(1), shelf("take 2")]), Some(&id));
         assert_eq!(bought[1]["reply"], "1");
         assert_eq!(results(json!([order(1), shelf("take 2")]), Some(&id)), Value::Null, "a retry");
@@ -60,5 +65,13 @@ async fn a_checkout_over_http_and_by_command_takes_effect_once_or_not_at_all() {
         let read = results(json!([{ "get": name, "sort": "1" }, { "get": name, "sort": "2" }, stock]), None);
         assert_eq!(read[0], json!({ "revision": bought[0]["revision"], "value": "2" }));
         assert_eq!((&read[1], &read[2]["answer"]), (&json!({ "absent": true }), &json!("1")));
+
+        let made = request_id();
+        let (id, made_ms) = (hex(&made), u64::from_be_bytes(made[..8].try_into().unwrap()) >> 16);
+        let held = json!([order(3), { "put": name, "sort": "hold", "value": "", "expires_ms": made_ms + 1 }]);
+        std::thread::sleep(Duration::from_millis(2));
+        assert_eq!(refusal(held.clone()).1, "INVALID");
+        assert!(results(held.clone(), Some(&id)).is_array(), "the item had not expired when the request began");
+        assert_eq!(results(held, Some(&id)), Value::Null, "a retry");
     }
 }

@@ -412,7 +412,7 @@ impl<'a> Checker<'a> {
         if item.value.is_none() && item.expires_ms.is_some() {
             return Err(Fault::invalid("expires_ms is set on a delete, which has no lifetime; leave it out"));
         }
-        self.ttl_ms(None, item.expires_ms)?;
+        ttl_ms(None, item.expires_ms, unix_ms)?;
         Ok((Item { condition, key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
     }
 
@@ -455,7 +455,7 @@ impl<'a> Checker<'a> {
             quorum: quorum_of_all,
             durability: durability(options.durability)?,
             deadline_ms: self.deadline_ms(options.deadline_ms)?,
-            ttl_ms: self.ttl_ms(options.ttl_ms, options.expires_ms)?,
+            ttl_ms: ttl_ms(options.ttl_ms, options.expires_ms, unix_ms)?,
             expires_ms: options.expires_ms,
             keeps_ttl: false,
             question: None,
@@ -478,21 +478,6 @@ impl<'a> Checker<'a> {
             reach: self.reach(&options.region)?,
             session: self.session_token(&options.session)?,
         })
-    }
-
-    /// Returns a write's TTL, unless it also has an expiry time, or that time has passed.
-    fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
-        let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
-        if ttl_ms.is_some() {
-            return Err(Fault::invalid("ttl_ms and expires_ms are both set; leave one of them out"));
-        }
-        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
-        if expires_ms > 0 && expires_ms <= now_ms {
-            return Err(Fault::invalid(format!(
-                "expires_ms is {expires_ms}, which has passed; this attempt changed nothing"
-            )));
-        }
-        Ok(None)
     }
 
     /// Returns the time allowed for a request: its field `deadline_ms` or the gRPC call's timeout, whichever is
@@ -553,6 +538,23 @@ fn check_retry(options: &v1::WriteOptions) -> Result<(), Fault> {
         ));
     }
     Ok(())
+}
+
+fn unix_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
+
+/// Returns a write's TTL, unless it also has an expiry time, or that time had passed when the write began.
+fn ttl_ms(ttl_ms: Option<u64>, expires_ms: Option<u64>, began_ms: impl Fn() -> u64) -> Result<Option<u64>, Fault> {
+    let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
+    if ttl_ms.is_some() {
+        return Err(Fault::invalid("ttl_ms and expires_ms are both set; leave one of them out"));
+    }
+    if expires_ms > 0 && expires_ms <= began_ms() {
+        let message = format!("expires_ms is {expires_ms}, which has passed; this attempt changed nothing");
+        return Err(Fault::invalid(message));
+    }
+    Ok(None)
 }
 
 fn request_id(bytes: &[u8]) -> Result<Option<u128>, Fault> {
