@@ -4,6 +4,7 @@ use super::args::{RequestIdArgs, millis};
 use super::put_get::input;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
+use crate::ui::terminal::readable;
 use bytes::Bytes;
 use clap::Args;
 use mks_client::{Client, duration};
@@ -53,7 +54,7 @@ pub(crate) async fn txn(client: &Client, args: &TxnArgs, output: &Output) -> Res
 }
 
 fn results_table(keys: &[Key], results: &[TransactResult]) -> String {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let text = |bytes: &Bytes| readable(bytes);
     let mut table = table(&["keyspace", "key", "sort key", "revision", "result"]);
     for (key, TransactResult { revision, value, reply, answer, .. }) in keys.iter().zip(results) {
         let revision = if *revision == 0 { "absent".to_owned() } else { revision.to_string() };
@@ -67,4 +68,16 @@ fn results_table(keys: &[Key], results: &[TransactResult]) -> String {
         ]);
     }
     table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shows_any_bytes_as_readable_text() {
+        let result = TransactResult { revision: 7, value: Some(b"\xff"[..].into()), ..TransactResult::default() };
+        let table = results_table(&[mks_client::key("k", "a\x1b[2J")], &[result]);
+        assert!(table.contains("a\\u{1b}[2J") && table.contains("base64:_w"), "{table}");
+    }
 }
