@@ -85,6 +85,18 @@ test("the function of a transaction sees its own writes, and an error drops them
   assert.ok(created.text === "second" && created.expires && !deleted.exists);
 });
 
+test("a put keeps the lifetime that an earlier write of the function leaves", async () => {
+  using client = await newKeyspace(LINEARIZABLE);
+  await client.put("deleted", "v", { ttlMs: 3_600_000 });
+  await client.transaction((txn) => {
+    txn.put("written", "first", { ttlMs: 3_600_000 });
+    txn.delete("deleted");
+    for (const key of ["written", "deleted"]) txn.put(key, "second", { keepTtl: true });
+  });
+  const [written, deleted] = await client.getMany(["written", "deleted"]);
+  assert.ok(written.expires && deleted.exists && !deleted.expires);
+});
+
 test("neither a result nor an error of torn reads is passed on", async () => {
   for (const throws of [false, true]) {
     using client = await newKeyspace(LINEARIZABLE);

@@ -129,7 +129,7 @@ class Run {
           "Nothing was changed; combine the writes into one",
       );
     }
-    this.#writes.set(id, item);
+    this.#writes.set(id, earlier && item.keepTtl ? keepingTtlOf(earlier, item) : item);
   }
 
   /** The write of a task that outlives its run would be lost without an error. */
@@ -137,6 +137,12 @@ class Run {
     if (this.hasEnded)
       throw new TypeError("the function of this transaction has ended; use a transaction only inside it");
   }
+}
+
+/** The one write that does what `earlier` and then `item` would. The expiry to keep is the one that `earlier` leaves. */
+function keepingTtlOf(earlier: Item, item: Item): Item {
+  const { ttlMs, expiresMs, keepTtl } = earlier;
+  return earlier.delete ? { ...item, keepTtl: false } : { ...item, ttlMs, expiresMs, keepTtl };
 }
 
 /** The runs of one transaction. Each method returns false if the function must run again. */

@@ -77,6 +77,15 @@ fn position<T>(entries: &[(Key, T)], key: &Key) -> Option<usize> {
     entries.iter().position(|(one, _)| name_of(one) == name_of(key))
 }
 
+/// The one write that does what `earlier` and then `item` would. The expiry to keep is the one that `earlier` leaves.
+fn after(earlier: &TransactItem, item: TransactItem) -> TransactItem {
+    let TransactItem { ttl_ms, expires_ms, keep_ttl, .. } = *earlier;
+    match earlier.action {
+        Some(Action::Put(_)) if item.keep_ttl => TransactItem { ttl_ms, expires_ms, keep_ttl, ..item },
+        _ => TransactItem { keep_ttl: false, ..item },
+    }
+}
+
 impl Run {
     /// What the function sees of `key` without a request. `None` if the run has not touched the key.
     fn known(&self, key: &Key) -> Option<Result<Option<Version>, Error>> {
@@ -193,7 +202,7 @@ impl Transaction {
                      the writes into one",
                 ));
             }
-            Some(at) => writes[at].1 = item,
+            Some(at) => writes[at].1 = after(&writes[at].1, item),
         }
         Ok(())
     }

@@ -95,6 +95,22 @@ async fn reads_become_conditions_and_see_the_buffered_writes() {
 }
 
 #[tokio::test]
+async fn a_put_keeps_the_lifetime_that_an_earlier_write_of_the_function_leaves() {
+    let (client, node) = one_node().await;
+    let put = |name, value, ttl_ms, keep_ttl| TransactItem { ttl_ms, keep_ttl, ..put_item(key("", name), value) };
+    let function = client.transaction(async |txn| {
+        txn.write(put("written", "first", Some(60), false))?;
+        txn.delete(key("", "deleted"))?;
+        ["written", "deleted"].into_iter().try_for_each(|name| txn.write(put(name, "second", Some(7), true)))
+    });
+    function.await.unwrap();
+    assert_eq!(
+        items_of(&node),
+        [[put("written", "second", Some(60), false), put("deleted", "second", Some(7), false)]]
+    );
+}
+
+#[tokio::test]
 async fn a_result_or_an_error_of_torn_reads_is_not_returned() {
     for is_error in [false, true] {
         let (client, node) = one_node().await;
