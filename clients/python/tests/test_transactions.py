@@ -70,6 +70,7 @@ def test_wrong_items_and_other_keyspaces_are_refused(cluster, client, accounts):
         (TypeError, lambda: client.transact([Put("default", "k", "v")])),
         (TypeError, lambda: client.transact([Put(accounts, "k", None)])),
         (TypeError, lambda: Put(accounts, "k", "v", "more")),
+        (TypeError, lambda: client.transaction(lambda txn: (yield txn.put(accounts, "k", "v")))),
         (TypeError, lambda: client.batch([Put(accounts, "k", "v")])),
         (TypeError, lambda: client.batch([Delete("partition", "sort")])),
         (ValueError, lambda: client.batch([Put("k", "v", ttl=1)])),

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
+from inspect import isasyncgenfunction, isgeneratorfunction
 from typing import TypeAlias, TypeVar
 from uuid import UUID
 
@@ -123,6 +124,8 @@ Function: TypeAlias = Callable[[AsyncTransaction], Awaitable[T] | T]
 
 
 async def transaction(scope: _core.Scope, run: Run, function: Function[T]) -> T:
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError("`function` is a generator function; use `return` instead of `yield`")
     steps = scope.begin_transaction()
     try:
         while True:
