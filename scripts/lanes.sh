@@ -5,6 +5,8 @@
 lanes=(product integration cluster simulation deliberate-bugs fresh-seeds languages python clients kubernetes deploy bench)
 # The lanes in which a filter searches, unless the user names one.
 searched_lanes=(product integration cluster simulation)
+# The lanes of which --share runs only a part.
+long_lanes=(cluster simulation languages kubernetes deploy bench)
 declare -A lane_topic=(
   [product]='unit tests, released fixtures, a short simulation, and one cluster test for each feature'
   [integration]='the other tests of crates: storage engines, the sandbox, the APIs, fuzz targets'
@@ -212,8 +214,9 @@ prepare_lanes() {
 }
 
 run_lane() {
-  local lane=$1 logs="$report/$1" begin=$SECONDS test_options=("${asked_options[@]}") selected
-  step "lane $lane"
+  local lane=$1 logs="$report/$1" begin=$SECONDS test_options=("${asked_options[@]}") selected test_share=''
+  [[ " ${long_lanes[*]} " != *" $lane "* ]] || test_share=$asked_share
+  step "lane $lane${test_share:+, share $test_share}"
   rm -rf "$logs"
   mkdir -p "$logs"
   selected="($(tests_of "$lane")) & ($(filtered_tests))"
@@ -228,9 +231,9 @@ run_lane() {
     kubernetes) run_kubernetes_tests "$logs" "$selected" ;;
     *) run_tests "$logs/rust" workspace "$selected" ;;
   esac
-  ! runs_whole_lanes || grep -qs '^test .* \.\.\. ' "$logs"/{rust,pytest}.out ||
+  ! runs_whole_lanes || [ -n "$test_share" ] || grep -qs '^test .* \.\.\. ' "$logs"/{rust,pytest}.out ||
     die "the lane $lane has run no test; see $logs"
-  record_time "$lane" "$begin"
+  record_time "$lane${test_share:+ $test_share}" "$begin"
 }
 
 # Runs those of the given lanes that are chosen, one after the other. A lane that breaks off counts as failed.
@@ -269,13 +272,20 @@ run_chosen_lanes() {
 
 check_lane() { [[ " ${lanes[*]} " == *" $1 "* ]] || die "there is no lane '$1'; the lanes are: ${lanes[*]}"; }
 
+check_share() {
+  if ! [[ $1 =~ ^([1-9][0-9]*)/([1-9][0-9]*)$ ]] || ((BASH_REMATCH[1] > BASH_REMATCH[2])); then
+    die "'$1' is no share; write 2/4 for the second of four"
+  fi
+}
+
 cmd_test() {
-  local asked=() chosen=() excepted=() filters=() asked_options=() only_builds='' lane
+  local asked=() chosen=() excepted=() filters=() asked_options=() asked_share='' only_builds='' lane
   while [ $# -gt 0 ]; do
     case $1 in
-      --lane=* | --except=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
+      --lane=* | --except=* | --share=*) set -- "${1%%=*}" "${1#*=}" "${@:2}"; continue ;;
       --lane) check_lane "${2:-}"; asked+=("$2"); shift ;;
       --except) check_lane "${2:-}"; excepted+=("$2"); shift ;;
+      --share) check_share "${2:-}"; asked_share=$2; shift ;;
       --all) asked=("${lanes[@]}") choose_rocksdb=need_rocksdb ;;
       --rocksdb) choose_rocksdb=need_rocksdb ;;
       --no-skips) forbids_skips=yes ;;

@@ -6,6 +6,8 @@
 nextest=''
 # Options for the tests, such as --ignored.
 test_options=()
+# The share of the selected tests that runs, such as 2/4. Empty for all of them.
+test_share=''
 # A command prefix for running tests. Empty by default.
 test_wrapper=()
 # Becomes need_rocksdb if the user asks for RocksDB.
@@ -101,6 +103,7 @@ run_nextest() {
     # Early versions of nextest refuse this option behind `--`.
     if [[ $option == --no*capture ]]; then own_options=(--no-capture); else passed_on+=("$option"); fi
   done
+  [ -z "$test_share" ] || own_options+=(--partition "count:$test_share")
   nextest_on "$1" run --filterset "$2" --test-threads "$(test_threads)" --retries 0 --no-tests pass --show-progress none \
     --status-level pass --final-status-level fail --success-output immediate --failure-output immediate-final \
     "${own_options[@]}" -- "${passed_on[@]}" 2>&1 | as_test_results

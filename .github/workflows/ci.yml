@@ -12,7 +12,7 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-# Together, these jobs do what .ci/run does on one machine, and run all fresh seeds.
+# Together, these jobs do what .ci/run does on one machine, but run the long lanes whole, and all fresh seeds.
 jobs:
   lint:
     runs-on: ubuntu-24.04
