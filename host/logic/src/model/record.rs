@@ -211,10 +211,10 @@ impl Record {
         }
     }
 
-    /// Whether the record has a version with the dot and the timestamp of `version`.
+    /// Whether the record has a version with the dot, the timestamp and the epoch of `version`.
     #[must_use]
     pub fn holds(&self, version: &Version) -> bool {
-        self.versions.iter().any(|v| v.dot == version.dot && v.written == version.written)
+        self.versions.iter().any(|v| (v.dot, v.written, v.epoch) == (version.dot, version.written, version.epoch))
     }
 
     /// The latest timestamp of the record's versions.
@@ -230,11 +230,14 @@ impl Record {
     }
 
     /// Adds a version as a sibling. If the record already has a version with the same dot, the one with the later
-    /// timestamp stays. This happens when a coordinator retries a write with a new timestamp.
+    /// timestamp stays. This happens when a coordinator retries a write with a new timestamp. Two coordinators
+    /// may choose the same one, and the later epoch then decides.
     pub fn insert(&mut self, version: Version) {
         match self.versions.binary_search_by_key(&version.dot, |v| v.dot) {
             Err(at) => self.versions.insert(at, version),
-            Ok(at) if self.versions[at].written < version.written => self.versions[at] = version,
+            Ok(at) if (self.versions[at].written, self.versions[at].epoch) < (version.written, version.epoch) => {
+                self.versions[at] = version;
+            }
             Ok(_) => {}
         }
     }

@@ -308,6 +308,16 @@ fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
 }
 
 #[test]
+fn of_two_versions_with_one_dot_and_timestamp_the_later_epoch_wins() {
+    let old = v1().versions[0].clone();
+    let new = Version { epoch: Epoch(old.epoch.0 + 1), ..old.clone() };
+    for versions in [[old.clone(), new.clone()], [new.clone(), old.clone()]] {
+        let record = Record::of_all(versions.into());
+        assert!(record.holds(&new) && !record.holds(&old));
+    }
+}
+
+#[test]
 fn an_unknown_format_is_reported_as_a_future_format() {
     assert_eq!(Record::decode(&Bytes::from_static(&[9, 0])), Err(DecodeError::FutureFormat(9)));
 }

@@ -270,14 +270,15 @@ impl WorkingCopy {
         }
     }
 
-    /// Inserts a version, keeping the versions sorted by dot. If the dot is already present, the later timestamp wins.
+    /// Inserts a version, keeping the versions sorted by dot. Of two with one dot, [`Record::insert`]'s winner stays.
     /// With `replaces`, the stored copy counts as corrupt and always loses.
     pub(super) fn put(&mut self, version: Version, replaces: bool) {
         let sibling = LiveVersion { row: Row::of(&version), version: Some(version) };
+        let order = |row: &Row| (row.written, row.epoch);
         match self.live.binary_search_by_key(&sibling.row.dot, |c| c.row.dot) {
             Err(at) => self.live.insert(at, sibling),
             // The same write arrived again with a later timestamp from its coordinator. Keep the later copy.
-            Ok(at) if self.live[at].row.written < sibling.row.written => self.live[at] = sibling,
+            Ok(at) if order(&self.live[at].row) < order(&sibling.row) => self.live[at] = sibling,
             Ok(at) if replaces && Row { superseded: 0, ..self.live[at].row } != sibling.row => {
                 self.live[at] = sibling;
             }
