@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from datetime import datetime
-from inspect import isasyncgenfunction, isgeneratorfunction
+from types import AsyncGeneratorType, GeneratorType
 from typing import TypeAlias, TypeVar
 from uuid import UUID
 
@@ -124,8 +124,6 @@ Function: TypeAlias = Callable[[AsyncTransaction], Awaitable[T] | T]
 
 
 async def transaction(scope: _core.Scope, run: Run, function: Function[T]) -> T:
-    if isgeneratorfunction(function) or isasyncgenfunction(function):
-        raise TypeError("`function` is a generator function; use `return` instead of `yield`")
     steps = scope.begin_transaction()
     try:
         while True:
@@ -145,6 +143,8 @@ async def transaction(scope: _core.Scope, run: Run, function: Function[T]) -> T:
 async def _run_once(handle: AsyncTransaction, function: Function[T]) -> T:
     try:
         result = function(handle)
+        if isinstance(result, GeneratorType | AsyncGeneratorType):
+            raise TypeError("`function` is a generator, which would run after the transaction; return a list instead")
         if not isinstance(result, Awaitable):
             return result
         if handle._run is not blocking:
