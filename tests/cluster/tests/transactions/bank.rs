@@ -155,9 +155,13 @@ impl Bank {
 
     /// Waits for this many further transfers, and for an audit.
     pub(super) async fn go_on(&self, transfers: u64) {
-        let (goal, audits, begun) = (self.transfers() + transfers, self.shared.audits.load(SeqCst), Instant::now());
+        let (goal, audits) = (self.transfers() + transfers, self.shared.audits.load(SeqCst));
+        let mut progress = (self.transfers(), Instant::now());
         while self.transfers() < goal || self.shared.audits.load(SeqCst) == audits {
-            assert!(begun.elapsed() < WAIT_MAX, "the bank has stopped, with {:?}", self.shared.errors.lock());
+            if self.transfers().min(goal) > progress.0 {
+                progress = (self.transfers(), Instant::now());
+            }
+            assert!(progress.1.elapsed() < WAIT_MAX, "the bank has stopped, with {:?}", self.shared.errors.lock());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
