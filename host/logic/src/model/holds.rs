@@ -62,6 +62,14 @@ pub struct Intent {
     pub write: Option<Content>,
 }
 
+impl Intent {
+    /// Whether a commit may change what the key has in `snapshot`.
+    #[must_use]
+    pub fn may_write_into(&self, snapshot: Epoch) -> bool {
+        self.snapshot < snapshot && self.write.is_some()
+    }
+}
+
 /// Stays on the pivot of a committed transaction until all its other keys have their writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Note {
@@ -121,6 +129,12 @@ impl Holds {
         let of_note = |note: &Note| (AttemptId { pivot: key.clone(), number: note.number }, PATIENCE_MIN_MS);
         let of_intent = |intent: &Intent| (intent.attempt.clone(), intent.patience_ms);
         self.intent.iter().map(of_intent).chain(self.notes.iter().map(of_note))
+    }
+
+    /// What the key had in `snapshot`, if a later transaction has written it since.
+    #[must_use]
+    pub fn saved_for(&self, snapshot: Epoch) -> Option<&SavedValue> {
+        self.saved.iter().find(|saved| saved.snapshot >= snapshot)
     }
 
     /// Drops the saved values that no open snapshot needs.

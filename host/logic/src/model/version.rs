@@ -1,6 +1,6 @@
 //! Versions of a key, and the total order of timestamps that last-write-wins uses.
 
-use crate::model::holds::Holds;
+use crate::model::holds::{Holds, SavedValue};
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::trail::Trail;
@@ -132,6 +132,14 @@ impl Version {
     #[must_use]
     pub fn is_remains(&self) -> bool {
         self.expires_ms == Self::REMAINS_EXPIRE_MS && self.lineage.expired_by > Hlc::ZERO
+    }
+
+    /// This version with the value that a transaction has saved for a backup. `None` if the key was absent.
+    #[must_use]
+    pub fn with_saved(self, SavedValue { revision, content, .. }: &SavedValue) -> Option<Self> {
+        let (digest, expires_ms) = (value_digest(content.value.as_deref()), content.expires_ms);
+        let trail = Some(Arc::new(Trail::of_revision(*revision)));
+        content.value.is_some().then(|| Self { value: content.value.clone(), digest, expires_ms, trail, ..self })
     }
 
     /// When the state of a data type was last changed.

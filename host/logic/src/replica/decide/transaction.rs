@@ -7,7 +7,6 @@ use crate::model::holds::{Age, AttemptId, Content, Intent, Note, PATIENCE_MIN_MS
 use crate::model::id::Epoch;
 use crate::model::time::Hlc;
 use crate::model::trail::{Arrival, Attempt, Trail, TrailEntry};
-use crate::model::version::{Version, value_digest};
 use crate::protocol::job::{Action, Blocker, Command, Decided, Sight};
 use crate::protocol::operation::transaction::{ItemResult, RefusedItem, StepOutcome, TransactionStep};
 use alloc::boxed::Box;
@@ -58,19 +57,13 @@ impl Register<'_> {
             Sight::Latest => false,
             Sight::Resolved => true,
             Sight::Snapshot(snapshot) => {
-                if let Some(saved) = self.holds.saved.iter().find(|saved| saved.snapshot >= snapshot) {
-                    return Decided::Read(self.saved_version(saved));
+                if let Some(saved) = self.holds.saved_for(snapshot) {
+                    return Decided::Read(self.version(Trail::default()).with_saved(saved));
                 }
-                self.holds.intent.as_ref().is_some_and(|intent| intent.snapshot >= snapshot || intent.write.is_none())
+                self.holds.intent.as_ref().is_some_and(|intent| !intent.may_write_into(snapshot))
             }
         };
         self.check_free().err().filter(|_| !is_clear).unwrap_or_else(|| Decided::Read(self.current()))
-    }
-
-    fn saved_version(&self, SavedValue { revision, content, .. }: &SavedValue) -> Option<Version> {
-        let (digest, expires_ms) = (value_digest(content.value.as_deref()), content.expires_ms);
-        let version = Version { digest, expires_ms, ..self.version(Trail::of_revision(*revision)) };
-        content.value.clone().map(|value| Version { value: Some(value), ..version })
     }
 
     fn own_attempt(&self, number: Hlc) -> AttemptId {

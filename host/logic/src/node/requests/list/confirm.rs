@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 const READS_MAX: usize = 128;
 
 impl Node {
-    pub(super) fn confirming_reads_max(&self) -> usize {
+    pub(in crate::node::requests) fn confirming_reads_max(&self) -> usize {
         self.view.limits.operations_max.saturating_sub(self.operations_taken()).clamp(1, READS_MAX)
     }
 

@@ -12,18 +12,17 @@ use crate::model::trail::Trail;
 use crate::model::version::Version;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
 use crate::protocol::job::Sight;
 use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::pack::{Pack, Packed};
 use crate::protocol::request::Request;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-/// The most reads that one page has in flight.
-const READS_MAX: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Confirming {
@@ -64,7 +63,7 @@ impl Node {
 
     /// Starts the next reads of a page if none is running, or else answers with it.
     pub(super) fn confirm_next_records(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let free = self.view.limits.operations_max.saturating_sub(self.operations_taken()).clamp(1, READS_MAX);
+        let free = self.confirming_reads_max();
         let Some(Op { deadline, kind: OpKind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let Some(Confirming { page, unread, running: running @ 0, until }) = &mut op.confirming else { return };
         if unread.is_empty() || step.now.mono_us > *until {
@@ -72,9 +71,8 @@ impl Node {
             if let Some(first) = unread.front() {
                 page.rest = page.records.drain(*first..).next().map(|(key, _)| key);
             }
-            // Without a majority, no read could replace these.
-            for (_, record) in page.records.iter_mut().filter(|(_, record)| record.first() == Some(&FORMAT_HOLDS)) {
-                *record = stand_in(version_of(record));
+            if let Err(error) = replace_unconfirmed(&mut page, &op.pack) {
+                return self.finish(step, tag, Err(error));
             }
             page.records.retain(|(_, record)| !record.is_empty());
             return self.answer_pack(step, tag, page);
@@ -115,6 +113,31 @@ impl Node {
             self.ops.hedges.insert((step.now.mono_us, tag));
         }
     }
+}
+
+/// Replaces the records with holds that no read could confirm, because their owners have no majority.
+///
+/// # Errors
+/// If only a majority can tell whether a transaction belongs to the backup's snapshot.
+fn replace_unconfirmed(page: &mut Packed, Pack { snapshot, span, .. }: &Pack) -> Result<(), OpError> {
+    for (_, record) in page.records.iter_mut().filter(|(_, record)| record.first() == Some(&FORMAT_HOLDS)) {
+        let mut version = version_of(record);
+        if let (Some(snapshot), Some(stored)) = (*snapshot, version.clone()) {
+            let holds = stored.holds();
+            let has_open_intent = holds.intent.as_ref().is_some_and(|intent| intent.may_write_into(snapshot));
+            if let Some(saved) = holds.saved_for(snapshot) {
+                version = version.and_then(|version| version.with_saved(saved));
+            } else if has_open_intent || holds.notes.iter().any(|note| note.snapshot < snapshot) {
+                return Err(OpError::NotPacked(format!(
+                    "a transaction has not finished with a key of partition {}, and too few owners are left to tell \
+                     its outcome. Run the backup again when `mks doctor` shows no TRANSACTION_STUCK",
+                    span.partition.0
+                )));
+            }
+        }
+        *record = stand_in(version);
+    }
+    Ok(())
 }
 
 /// The record that a backup gets in place of the stored one. It has a timestamp that is no ballot, so that no later
