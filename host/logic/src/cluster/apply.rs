@@ -103,6 +103,7 @@ impl State {
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change, at_ms),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
+            Entry::PivotsSettled { node, keyspace, epoch } => self.record_settled(*node, *keyspace, *epoch),
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
                 self.record_drained_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }

@@ -111,7 +111,8 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::DrainedAt { .. } | Self::Confirm { .. } | Self::Rid { .. } => return None,
-            Self::DropsApplied { .. } | Self::FilterUsed { .. } | Self::NewIdentity { .. } => return None,
+            Self::DropsApplied { .. } | Self::PivotsSettled { .. } => return None,
+            Self::FilterUsed { .. } | Self::NewIdentity { .. } => return None,
             // The texts about backups and plugins depend on the state, so `State` has them.
             Self::Backup { .. }
             | Self::InstallPlugin { .. }

@@ -4,6 +4,7 @@
 //! once every member has applied the drop.
 
 pub(super) mod held_names;
+pub(super) mod pending_drops;
 
 use super::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use super::{
@@ -204,8 +205,20 @@ impl State {
                 "keyspace {name:?} can't be dropped: clients use it when they name no keyspace. Delete its keys instead"
             )));
         }
-        self.hold_name(name)?;
-        self.keyspaces.remove(&id);
+        self.check_can_hold_name()?;
+        if self.may_decide_for_others(id) {
+            self.pending_drops.entry(id).or_default();
+            self.advance_epoch();
+        } else {
+            self.remove_keyspace(id);
+        }
+        Ok(Applied::Keyspace(id))
+    }
+
+    fn remove_keyspace(&mut self, id: KeyspaceId) {
+        let Some(keyspace) = self.keyspaces.remove(&id) else { return };
+        self.hold_name(keyspace.name);
+        self.pending_drops.remove(&id);
         self.shadows.remove(&id);
         self.validators.remove(&id);
         self.wanted.remove(&id);
@@ -215,6 +228,5 @@ impl State {
         self.backup_details.opened_early.remove(&id);
         self.advance_epoch();
         self.cancel_copies(id);
-        Ok(Applied::Keyspace(id))
     }
 }

@@ -43,6 +43,7 @@ pub use gc::horizons::{Horizon, Horizons};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use history::{Event, HISTORY_MAX};
 pub use keyspaces::held_names::HeldName;
+pub use keyspaces::pending_drops::PendingDrop;
 pub use kind::PurgeRule;
 pub use level::{
     ACCESS_HISTORY_LEVEL, ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_EVENTS_LEVEL, BACKUP_LEVEL,
@@ -186,6 +187,8 @@ pub struct State {
     pub gained_by_survivors: BTreeSet<(PartitionId, KeyspaceId, NodeId)>,
     /// The snapshots of running backups, oldest first. Empty below the feature level [`TRANSACTION_LEVEL`].
     pub snapshots: Vec<Snapshot>,
+    /// The keyspaces whose drop waits for transactions. Empty below the feature level [`TRANSACTION_LEVEL`].
+    pub pending_drops: BTreeMap<KeyspaceId, PendingDrop>,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -364,7 +367,7 @@ pub enum Entry {
         /// which the member might run an older release.
         members: BTreeMap<NodeId, u128>,
     },
-    /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
+    /// Removes a keyspace with all its data, or begins a [`PendingDrop`]. Requires [`DROP_LEVEL`].
     DropKeyspace {
         /// Name of the keyspace.
         keyspace: String,
@@ -443,6 +446,9 @@ pub enum Entry {
     /// Alters a keyspace like [`Entry::AlterValidated`], and records who decides its N. Requires
     /// [`COPIES_RULES_LEVEL`].
     AlterWithRule { keyspace: Keyspace, seen: Epoch, validator: Option<ResolverHash>, rule: CopiesRule },
+    /// A member reports that it stores no pivot of an unfinished transaction in a keyspace whose drop is pending.
+    /// Requires [`TRANSACTION_LEVEL`].
+    PivotsSettled { node: NodeId, keyspace: KeyspaceId, epoch: Epoch },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -33,8 +33,8 @@ fn found() -> Entry {
 fn bytes_of_level_7(state: &State) -> Vec<u8> {
     let State { erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers, .. } = state;
     let of_level_8 = (erasing_began, plugin_uses, rebuilds, losses, generation, backup_makers);
-    let of_level_9 =
-        (&state.copies_rules, &state.access_history, &state.ended_logins, &state.gained_by_survivors, &state.snapshots);
+    let State { copies_rules, access_history, ended_logins, gained_by_survivors, snapshots, pending_drops, .. } = state;
+    let of_level_9 = (copies_rules, access_history, ended_logins, gained_by_survivors, snapshots, pending_drops);
     let later = postcard::to_vec(&(of_level_8, of_level_9)).unwrap();
     postcard::to_vec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
 }

@@ -7,7 +7,7 @@ use crate::cluster::{Applied, HELD_NAMES_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use core::mem::take;
 use serde::{Deserialize, Serialize};
 
@@ -35,20 +35,22 @@ impl State {
         Err(Refusal::NameHeld { keyspace: name.to_string(), waits: held.waits.iter().copied().collect() })
     }
 
-    /// Reserves the name of a keyspace that is being dropped, until all living members have applied the drop.
-    pub(super) fn hold_name(&mut self, name: &str) -> Result<(), Refusal> {
-        if self.level < HELD_NAMES_LEVEL {
-            return Ok(());
-        }
+    pub(super) fn check_can_hold_name(&self) -> Result<(), Refusal> {
         if self.held_names.len() >= HELD_NAMES_MAX {
             return Err(Refusal::Invalid(format!(
                 "{HELD_NAMES_MAX} dropped keyspaces are already waiting for members that are down, and that is the \
                  limit. Nothing was dropped; start these members, or declare them dead"
             )));
         }
-        let waits = self.members.keys().copied().filter(|node| self.has_living(*node)).collect();
-        self.held_names.insert(name.to_string(), HeldName { dropped_in: Epoch(self.epoch.0 + 1), waits });
         Ok(())
+    }
+
+    /// Reserves the name of a keyspace that is being dropped, until all living members have applied the drop.
+    pub(super) fn hold_name(&mut self, name: String) {
+        if self.level >= HELD_NAMES_LEVEL {
+            let waits = self.members.keys().copied().filter(|node| self.has_living(*node)).collect();
+            self.held_names.insert(name, HeldName { dropped_in: Epoch(self.epoch.0 + 1), waits });
+        }
     }
 
     pub(in crate::cluster) fn drops_applied(&mut self, node: NodeId, epoch: Epoch) -> Result<Applied, Refusal> {

@@ -92,3 +92,44 @@ fn held_names_keep_their_stored_form() {
     let (earlier, later) = (&before[..before.len() - later_fields - 1], &before[before.len() - later_fields..]);
     assert_eq!(bytes_of_level_7(&state), [earlier, &[1, 1, b'a', 172, 2, 2, 2, 5], later].concat());
 }
+
+/// A cluster with two linearizable keyspaces, in which the drop of the returned one has begun.
+fn with_pending_drop() -> (State, KeyspaceId) {
+    let mut state = State { level: LEVEL, ..formed() };
+    for name in ["a", "b"] {
+        let (mode, durability) = (KeyspaceMode::Linearizable, Durability::Sync);
+        let keyspace = Keyspace { mode, durability, resolver: "lww".into(), ..keyspace(name, 3, 2, 2) };
+        state.apply(&Entry::CreateKeyspace { keyspace }).unwrap();
+    }
+    let Ok(Applied::Keyspace(id)) = state.apply(&drop_of("a")) else { panic!("the drop is refused") };
+    (state, id)
+}
+
+fn settled(state: &State, node: u64, keyspace: KeyspaceId) -> Entry {
+    Entry::PivotsSettled { node: NodeId(node), keyspace, epoch: state.epoch }
+}
+
+#[test]
+fn a_pending_drop_needs_the_reports_of_a_majority_in_one_epoch() {
+    let (mut state, id) = with_pending_drop();
+    let late = settled(&state, 2, id);
+    state.apply(&settled(&state, 1, id)).unwrap();
+    state.apply(&Entry::Advance).unwrap();
+    assert!(state.apply(&late).is_err());
+    state.apply(&settled(&state, 2, id)).unwrap();
+    assert!(!state.is_dropped(id));
+    state.apply(&settled(&state, 3, id)).unwrap();
+    assert!(state.is_dropped(id) && state.pending_drops.is_empty() && state.held_names.contains_key("a"));
+    // No other keyspace can have the intents of the last linearizable one.
+    state.apply(&drop_of("b")).unwrap();
+    assert_eq!(state.keyspace("b"), None);
+}
+
+#[test]
+fn a_pending_drop_keeps_its_stored_bytes() {
+    let (mut state, id) = with_pending_drop();
+    state.epoch = Epoch(9);
+    let report = settled(&state, 3, id);
+    state.apply(&report).unwrap();
+    assert_eq!(postcard::to_vec(&(report, &state.pending_drops)).unwrap(), [41, 3, 2, 9, 1, 2, 9, 1, 3]);
+}

@@ -517,8 +517,9 @@ fn the_validators_of_a_state_keep_their_stored_bytes() {
     let state = State { validators: [(KeyspaceId(300), hash_of(2))].into(), ..State::default() };
     let mut stored = postcard::to_vec(&State::default()).unwrap();
     let later_fields = (&state.regions, &state.erasing_began, &state.plugin_uses, &state.rebuilds, &state.losses);
-    let of_level_9 =
-        (&state.copies_rules, &state.access_history, &state.ended_logins, &state.gained_by_survivors, &state.snapshots);
+    let State { copies_rules, access_history, ended_logins, gained_by_survivors, snapshots, pending_drops, .. } =
+        &state;
+    let of_level_9 = (copies_rules, access_history, ended_logins, gained_by_survivors, snapshots, pending_drops);
     let later_fields = (later_fields, &state.generation, &state.backup_makers, of_level_9);
     let later_fields = stored.split_off(stored.len() - postcard::to_vec(&later_fields).unwrap().len());
     assert_eq!(stored.pop(), Some(0));

@@ -10,6 +10,7 @@
 mod promises;
 mod offers;
 mod unsettled;
+mod drops;
 
 pub(crate) use offers::HeldOffer;
 
@@ -30,6 +31,7 @@ use crate::protocol::message::{Purged, ReadOutcome, Refused, Report, Tag, Vote, 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use drops::DropReports;
 use promises::{KeyHash, Promises};
 use unsettled::Unsettled;
 
@@ -99,6 +101,7 @@ pub(crate) struct Acceptor {
     /// The total size of the values in `held_offers`.
     held_bytes: usize,
     pub(crate) unsettled: Unsettled,
+    drop_reports: DropReports,
 }
 
 /// How far this node may have purged a partition, and the epoch of that GC watermark.
@@ -226,7 +229,8 @@ impl Acceptor {
             cx.stats.invalid_messages += 1;
             return Err(Vote::Refused(Refused::Damaged));
         }
-        if !cx.jobs.has_memory(&cx.view.limits, version.bytes()) {
+        let has_memory = cx.jobs.has_memory(&cx.view.limits, version.bytes());
+        if !has_memory || self.contradicts_drop_report(cx.view, key, version.holds()) {
             return Err(Vote::Refused(Refused::Busy));
         }
         self.check_ballot(cx, gc, recipient.node, hash, version.written, self.promises.ballot(hash))?;
@@ -418,14 +422,16 @@ impl Subsystem for Acceptor {
     type Neighbors<'a> = ();
     type Preconditions<'a> = ();
 
-    /// The acceptor only answers requests, so it has no timers.
-    fn next_wake(&self, _: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
-        None
+    fn next_wake(&self, view: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
+        self.next_drop_check(view)
     }
 
-    fn tick(&mut self, _: &mut NodeContext<'_>, _: &mut Self::Neighbors<'_>) {}
+    fn tick(&mut self, cx: &mut NodeContext<'_>, _: &mut Self::Neighbors<'_>) {
+        self.report_for_drops(cx);
+    }
 
     fn on_state_change(&mut self, cx: &mut NodeContext<'_>, _: &mut Self::Neighbors<'_>) {
         self.note_restart(cx);
+        self.renew_drop_reports(cx);
     }
 }

@@ -144,9 +144,17 @@ impl AdminService {
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
         self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
-        let dropped =
-            keyspace_response(id, keyspace, validator_of(&state, id), keyspace.copies(), &self.committed_state());
-        Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
+        let deadline = Instant::now() + ALL_WAIT;
+        let Some(after) = self.await_state(deadline, |state| state.is_dropped(id)).await else {
+            let message = format!(
+                "the drop of keyspace {name:?} has begun, and waits for unfinished transactions or for owners that are \
+                 down. It ends by itself, and `mks keyspace list` then no longer shows the keyspace. See `mks doctor` \
+                 for the cause"
+            );
+            return Err(Fault::new(Reason::Unconfirmed, message));
+        };
+        let dropped = keyspace_response(id, keyspace, validator_of(&state, id), keyspace.copies(), &after);
+        Ok(KeyspaceResponse { waits: self.wait_for_name(&name, deadline).await, ..dropped })
     }
 
     /// Proposes the creation of a keyspace through Raft. If the name is still reserved by a dropped keyspace, waits for
@@ -154,7 +162,7 @@ impl AdminService {
     pub(super) async fn propose_with_free_name(&self, name: &str, create: Entry) -> Result<Applied, Fault> {
         match self.propose(create.clone()).await {
             Err(fault) if fault.reason == Reason::NameHeld => {
-                self.wait_for_name(name).await;
+                self.wait_for_name(name, Instant::now() + ALL_WAIT).await;
                 self.propose(create).await
             }
             outcome => outcome,
@@ -162,8 +170,8 @@ impl AdminService {
     }
 
     /// Waits until a dropped keyspace's name is free. Returns the members that have not applied the drop in time.
-    async fn wait_for_name(&self, name: &str) -> Vec<u64> {
-        self.await_state(Instant::now() + ALL_WAIT, |state| !state.held_names.contains_key(name)).await;
+    async fn wait_for_name(&self, name: &str, deadline: Instant) -> Vec<u64> {
+        self.await_state(deadline, |state| !state.held_names.contains_key(name)).await;
         self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
     }
 }

@@ -178,7 +178,7 @@ impl Node {
         }
     }
 
-    fn send_step(&mut self, step: &mut Step<'_>, tag: Tag, waiter: Waiter, next: KeyStep) -> Result<(), OpError> {
+    fn send_step(&mut self, step: &mut Step<'_>, tag: Tag, waiter: Waiter, mut next: KeyStep) -> Result<(), OpError> {
         let key = next.item.key.clone();
         let settles_only = next.step.settles() && !matches!(next.step, TransactionStep::Commit(_));
         if settles_only && self.view.state.is_dropped(key.keyspace) {
@@ -187,6 +187,16 @@ impl Node {
             return Ok(());
         }
         let Some(running) = self.transactions.running.get(&tag) else { return Err(OpError::NoOwner) };
+        if let TransactionStep::Stage { attempt, patience_ms, .. } = &mut next.step {
+            if attempt.is_none() && self.view.state.pending_drops.contains_key(&key.keyspace) {
+                return Err(OpError::UnknownKeyspace(key.keyspace));
+            }
+            // Nobody needs to wait for the attempt once its coordinator has given up.
+            if let Purpose::Coordinate { client: Some((_, deadline)), .. } = running.purpose {
+                let left_ms = deadline.saturating_sub(step.now.mono_us) / 1_000;
+                *patience_ms = left_ms.max(PATIENCE_MIN_MS).min(*patience_ms);
+            }
+        }
         let mut request = Request::new(Operation::Step(Box::new(next)));
         let mut deadline = step.now.mono_us + request.allowed_us(&self.view.limits);
         if let Purpose::Coordinate { client, request: whole, .. } = &running.purpose {

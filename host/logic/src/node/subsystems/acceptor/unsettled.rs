@@ -98,6 +98,11 @@ impl Unsettled {
         taken.collect()
     }
 
+    /// The keys that decide an attempt.
+    pub(super) fn pivots(&self) -> impl Iterator<Item = &Key> {
+        self.by_key.iter().filter(|(key, all)| all.iter().any(|held| held.attempt.pivot == **key)).map(|(key, _)| key)
+    }
+
     /// The keys that an attempt has held since `since_us` or longer.
     pub(crate) fn held_since(&self, since_us: MonoUs) -> impl Iterator<Item = &Key> {
         self.by_key.iter().filter(move |(_, all)| all.iter().any(|held| held.since <= since_us)).map(|(key, _)| key)

@@ -1,9 +1,9 @@
 //! Tests transactions on two keys: what they cost, and what is left of them after each lost message.
 
-use super::Register;
-use crate::cluster::{BackupChange, Entry, TRANSACTION_LEVEL};
+use super::{Register, definition};
+use crate::cluster::{BackupChange, Entry, Keyspace, MemberState, TRANSACTION_LEVEL};
 use crate::coordinator::retry::uuid_v7;
-use crate::model::id::{Key, NodeId};
+use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::version::Version;
@@ -65,6 +65,32 @@ impl Register {
         self.cluster.cut_after = usize::MAX;
         (1..=3).for_each(|id| self.cluster.restart(id, &Limits::default()));
         self.cluster.replies.clear();
+    }
+
+    fn open_snapshot(&mut self) -> Option<Epoch> {
+        let change = BackupChange::OpenSnapshot { backup: 7, anew: true, at_ms: self.cluster.now.wall_ms };
+        self.cluster.apply(&Entry::Backup { change: change.into() });
+        self.cluster.state.snapshot_of(7)
+    }
+
+    /// Leaves only the first owner, and records no loss.
+    fn lose_majority(&mut self) {
+        for dead in &self.owners[1..] {
+            self.cluster.state.members.get_mut(dead).unwrap().state = MemberState::Dead;
+        }
+        self.cluster.publish_state();
+    }
+
+    /// The value that a backup gets for a key.
+    fn packed(&mut self, name: &str, snapshot: Option<Epoch>) -> Result<Bytes, OpError> {
+        let (keyspace, place) = (self.key.keyspace, self.named(name).place(PARTITION_BITS));
+        let pack = Pack { snapshot, ..Pack::records(1, keyspace, place.partition, place.bucket..place.bucket + 1) };
+        self.submit(0, Request::new(Operation::Pack(Box::new(pack))));
+        self.cluster.advance(1_000);
+        let Answer::Packed(page) = self.cluster.replies.pop().unwrap().1? else { panic!("no page") };
+        let record = Record::decode(&page.records[0].1).unwrap();
+        assert!(!record.has_holds());
+        Ok(record.into_versions().remove(0).value.unwrap())
     }
 
     fn accepts(&self) -> u64 {
@@ -187,26 +213,79 @@ fn a_read_whose_keyspace_is_dropped_during_its_round_returns_no_stored_value() {
     assert!(matches!(register.cluster.replies[..], [(_, Err(_))]), "{:?}", register.cluster.replies);
 }
 
+/// A cluster with old values, and a transaction that writes both but has its pivot in the keyspace `orders`.
+fn with_pivot_elsewhere() -> (Register, Request) {
+    let (mut register, _) = with_old_values();
+    register.cluster.apply(&Entry::CreateKeyspace { keyspace: Keyspace { name: "orders".into(), ..definition() } });
+    let pivot = Key { keyspace: register.cluster.state.keyspace("orders").unwrap().0, ..key("order") };
+    let mut request = register.put_all(["a", "b"], "newer");
+    let Operation::Transaction { items } = &mut request.operation else { unreachable!() };
+    items.insert(0, TransactionItem { action: ItemAction::Put("paid".into()), ..TransactionItem::of(pivot) });
+    (register, request)
+}
+
+fn drop_of_orders() -> Entry {
+    Entry::DropKeyspace { keyspace: "orders".into(), seen: None }
+}
+
+#[test]
+fn the_drop_of_a_pivots_keyspace_leaves_an_interrupted_transaction_whole() {
+    let (mut whole, request) = with_pivot_elsewhere();
+    let before = whole.cluster.delivered;
+    results(whole.run(0, request));
+    let mut seen = Vec::new();
+    for messages in 0..whole.cluster.delivered - before {
+        let (mut register, request) = with_pivot_elsewhere();
+        register.interrupt(request, messages);
+        register.cluster.apply(&drop_of_orders());
+        register.cluster.advance(5_000);
+        let [a, b] = ["a", "b"].map(|name| register.latest(name).unwrap());
+        assert!(a.value == b.value && a.holds().is_empty() && b.holds().is_empty(), "{messages}: {a:?} {b:?}");
+        assert_eq!(register.cluster.state.keyspace("orders"), None, "{messages}");
+        seen.extend(a.value);
+    }
+    seen.dedup();
+    assert_eq!(seen, ["old", "newer"]);
+}
+
+#[test]
+fn no_transaction_begins_in_a_keyspace_whose_drop_is_pending() {
+    let (mut register, request) = with_pivot_elsewhere();
+    let (orders, _) = register.cluster.state.keyspace("orders").unwrap();
+    register.cluster.apply(&drop_of_orders());
+    assert!(!register.cluster.state.is_dropped(orders));
+    assert_eq!(register.run(0, request), Err(OpError::UnknownKeyspace(orders).of_item(0)));
+}
+
 #[test]
 fn a_backup_reads_the_values_from_before_its_snapshot() {
-    let (mut register, _) = with_old_values();
-    let change = BackupChange::OpenSnapshot { backup: 7, anew: true, at_ms: register.cluster.now.wall_ms };
-    register.cluster.apply(&Entry::Backup { change: change.into() });
-    for value in ["newer", "newest"] {
-        results(register.run(0, register.put_all(["a", "b"], value)));
+    for has_majority in [true, false] {
+        let (mut register, _) = with_old_values();
+        let snapshot = register.open_snapshot();
+        for value in ["newer", "newest"] {
+            results(register.run(0, register.put_all(["a", "b"], value)));
+        }
+        if !has_majority {
+            register.lose_majority();
+        }
+        assert_eq!([snapshot, None].map(|snapshot| register.packed("a", snapshot).unwrap()), ["old", "newest"]);
     }
-    let (key, snapshot) = (register.named("a"), register.cluster.state.snapshot_of(7));
-    let mut packed = |snapshot| {
-        let place = key.place(PARTITION_BITS);
-        let pack = Pack { snapshot, ..Pack::records(1, key.keyspace, place.partition, place.bucket..place.bucket + 1) };
-        register.submit(0, Request::new(Operation::Pack(Box::new(pack))));
-        register.cluster.advance(1_000);
-        let Some((_, Ok(Answer::Packed(page)))) = register.cluster.replies.pop() else { panic!("no page") };
-        let record = Record::decode(&page.records[0].1).unwrap();
-        assert!(!record.has_holds());
-        record.into_versions().remove(0).value.unwrap()
-    };
-    assert_eq!([packed(snapshot), packed(None)], ["old", "newest"]);
+}
+
+#[test]
+fn without_a_majority_a_backup_gets_no_half_of_an_interrupted_transaction() {
+    let mut refusals = 0;
+    for messages in 0..with_old_values().1 {
+        let (mut register, _) = with_old_values();
+        register.interrupt(register.put_all(["a", "b"], "newer"), messages);
+        let snapshot = register.open_snapshot();
+        register.lose_majority();
+        match ["a", "b"].map(|name| register.packed(name, snapshot)) {
+            [Ok(a), Ok(b)] => assert_eq!(a, b, "{messages}"),
+            _ => refusals += 1,
+        }
+    }
+    assert!(refusals > 0);
 }
 
 #[test]
