@@ -411,4 +411,6 @@ mutations! {
     SnapshotOfPivot, "snapshot-of-pivot";
     /// Injected bug: a backup takes the committed value of a key that has an intent.
     PackPastIntent, "pack-past-intent";
+    /// Injected bug: a keyspace is dropped although it still decides transactions.
+    DropWithNotes, "drop-with-notes";
 }

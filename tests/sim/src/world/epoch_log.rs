@@ -104,11 +104,15 @@ impl World {
             }
         }
         self.accept_losses();
-        if matches!(entry, Entry::DropKeyspace { .. }) {
+        let drops = matches!(entry, Entry::DropKeyspace { .. });
+        if drops {
             self.free_name_early();
         }
         let holds = accepted && matches!(entry, Entry::Hold { .. });
         self.record_entry(entry, holds || was != change_progress(&self.sim.log.state));
+        if drops {
+            self.drop_without_waiting();
+        }
     }
 
     /// Adds an applied entry to the log, and sends it to all nodes. Some may lag behind one that `is_a_step`.

@@ -1,11 +1,15 @@
-//! Checks that after recovery no node has a record, an anti-entropy hash or a hint of a dropped keyspace.
+//! Checks the drops of keyspaces.
+//!
+//! - No drop takes the note of a committed transaction that still has an intent in another keyspace.
+//! - After recovery, no drop is pending, and no node has a record, a digest or a hint of a dropped keyspace.
 
 use crate::fault::Fault;
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::machine::Machine;
+use crate::plan::PARTITION_BITS;
 use crate::sim_state::{Phase, SimState};
 use mks_logic::index::digest::Digests as _;
-use mks_logic::model::id::{Key, KeyspaceId};
+use mks_logic::model::id::{Key, KeyspaceId, NodeId};
 use mks_logic::port::{Read as _, Table};
 use mks_logic::protocol::job::{Hint, HintId};
 use std::ops::ControlFlow;
@@ -35,10 +39,34 @@ impl Invariant for Drops {
         "drops"
     }
 
+    fn applied(&mut self, sim: &SimState, _: NodeId) -> Verdict {
+        for key in sim.keys.iter().filter(|_| sim.plan.has_transactions() && sim.plan.faults.has(Fault::Drop)) {
+            let intent = sim.latest_holds(key).intent;
+            let Some(intent) = intent.filter(|it| sim.log.state.is_dropped(it.attempt.pivot.keyspace)) else {
+                continue;
+            };
+            let has_note = |machine: &&Machine| {
+                let pivot = machine.disk.record(&intent.attempt.pivot.engine_key(PARTITION_BITS));
+                let mut notes = pivot.versions().iter().flat_map(|version| &version.holds().notes);
+                notes.any(|note| note.others.contains(&(key.clone(), intent.number)))
+            };
+            sim.count_checks(1);
+            let (_, _, majority) = sim.plan.quorums;
+            let living = sim.present().filter(|machine| sim.log.state.has_living(machine.id));
+            if living.filter(has_note).count() >= majority.into() {
+                return Err(format!("{key:?} has {intent:?}, which has committed, but its pivot was dropped"));
+            }
+        }
+        Ok(())
+    }
+
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let state = &sim.log.state;
         if sim.phase != Phase::Liveness || !sim.plan.faults.has(Fault::Drop) {
             return Ok(());
+        }
+        if !state.pending_drops.is_empty() {
+            return Err(format!("a drop is still pending: {:?}", state.pending_drops));
         }
         for machine in sim.present().filter(|machine| state.members.contains_key(&machine.id)) {
             sim.count_checks(1);

@@ -25,6 +25,7 @@ pub(super) static DIRECTED: &[Scenario] = &[
             Bug::AbsenceUnchanged,
         ],
     ),
+    scenario("dropped-pivots", dropped_pivots, &[Bug::DropWithNotes]),
     scenario("snapshots", |seed| busy_reads(seed).with_backups(), &[Bug::NoSnapshot, Bug::NothingSaved]),
     scenario(
         "interrupted-snapshots",
@@ -58,6 +59,11 @@ fn gets_and_transfers(seed: u64) -> Plan {
 /// Two copies of most transactions run at the same time.
 fn repeated_transfers(seed: u64) -> Plan {
     Plan { paxos: Some(PaxosPlan { overlap_percent: 80, ..TRANSFERS }), keys: 8, clients: 4, ..slow_transfers(seed) }
+}
+
+/// Many transactions have their pivot in a keyspace that an operator keeps dropping.
+fn dropped_pivots(seed: u64) -> Plan {
+    Plan { faults: slow_transfers(seed).faults.with(Fault::Drop), ..slow_transfers(seed) }
 }
 
 fn purged_transfers(seed: u64) -> Plan {

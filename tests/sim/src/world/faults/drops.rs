@@ -91,6 +91,17 @@ impl World {
         Entry::CreateKeyspace { keyspace }
     }
 
+    /// Injects the bug [`Mutation::DropWithNotes`]: reports for every member that its pivots are settled.
+    pub(crate) fn drop_without_waiting(&mut self) {
+        let state = &self.sim.log.state;
+        let is_injected = self.sim.plan.mutation == Some(Mutation::DropWithNotes);
+        let Some(keyspace) = state.pending_drops.keys().copied().find(|_| is_injected) else { return };
+        let epoch = state.epoch;
+        for node in (1..=self.sim.plan.machines()).map(NodeId) {
+            self.append(Entry::PivotsSettled { node, keyspace, epoch });
+        }
+    }
+
     /// Injects the bug [`Mutation::NameFreedEarly`]: confirms a keyspace drop for every member, even for members that
     /// have not applied the drop.
     pub(crate) fn free_name_early(&mut self) {

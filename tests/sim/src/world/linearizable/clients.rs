@@ -175,7 +175,14 @@ impl World {
     }
 
     /// Generates a read or a write of a key, with its entry for the history.
-    pub(super) fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
+    fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
+        let (mut request, mut event) = self.draw_request(client, at, writes);
+        self.vary_lifetime(&mut request, &mut event);
+        (request, event)
+    }
+
+    /// Draws a request that a transaction can take as an item: no touch, and none that relies on its condition.
+    pub(super) fn draw_request(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
         let RegisterClients { rng, known, sent, .. } = &mut self.registers;
         let sim = &self.sim;
         let key = sim.keys[at].clone();
@@ -225,10 +232,8 @@ impl World {
         event.call = Call { expect, writes: Some((!deletes).then_some(number)), ..call };
         let request_id = sim.plan.paxos.map(|paxos| paxos.request_id(client, now_ms, rng.draw()));
         let question = matches!(operation, Operation::Apply { .. }).then_some(ID_QUERY);
-        let mut request =
-            Request { condition, request_id, question, expires_ms: Some(event.expires_ms), ..Request::new(operation) };
-        self.vary_lifetime(&mut request, &mut event);
-        (request, event)
+        let expires_ms = Some(event.expires_ms);
+        (Request { condition, request_id, question, expires_ms, ..Request::new(operation) }, event)
     }
 
     /// Turns some puts that expect a revision into touches, and lets others keep the lifetime. In the history, a touch

@@ -63,7 +63,7 @@ impl World {
         if client.is_none() {
             self.skip_invalid_values();
         }
-        let (request, event) = self.generate(client, key, writes);
+        let (request, event) = self.draw_request(client, key, writes);
         self.registers.sent += u64::from(writes);
         let Request { operation, condition, question, expires_ms, .. } = request;
         let (action, question) = match operation {
@@ -101,13 +101,9 @@ impl World {
     }
 
     pub(super) fn begin_transaction(&mut self, client: Option<usize>, node: NodeId, items: Vec<Item>) -> PendingCall {
-        let (mut items, mut events): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+        let (mut items, events): (Vec<_>, Vec<_>) = items.into_iter().unzip();
         if let Some(item) = self.temp_item().filter(|_| client.is_some()) {
-            // The drop of a pivot may split a transaction. So that one only locks the keys of the workload.
-            if !items.iter().any(TransactionItem::writes) {
-                events.clear();
-            }
-            items.push(item);
+            items.insert(if self.registers.rng.chance(50) { 0 } else { items.len() }, item);
         }
         let first = self.sim.history.registers.len();
         for event in events {
@@ -126,6 +122,12 @@ impl World {
         let (keyspace, _) = self.sim.log.state.keyspace(TEMP_KEYSPACE).filter(|_| rng.chance(40))?;
         let key = temp_key(keyspace, rng.below(4));
         Some(TransactionItem { action: ItemAction::Put(Bytes::from_static(&[0; 8])), ..TransactionItem::of(key) })
+    }
+
+    /// The position of the first item that the history has. An item in the temporary keyspace may come before it.
+    fn first_recorded(&self, pending: &PendingCall) -> usize {
+        let Operation::Transaction { items } = &pending.request.operation else { return 0 };
+        usize::from(!self.sim.keys.contains(&items[0].key))
     }
 
     /// Records the reply to a transaction. Returns whether its outcome is still unknown.
@@ -149,7 +151,8 @@ impl World {
         if is_waited_for && !error.is_refusal() && self.sim.now_us - pending.began_us >= DEADLINE_MS * MS / 2 {
             self.violate("liveness", format!("without any fault, {} fails a transaction: {error}", pending.node));
         }
-        for (at, event) in self.sim.history.registers[pending.items.clone()].iter_mut().enumerate() {
+        for (at, event) in (self.first_recorded(pending)..).zip(&mut self.sim.history.registers[pending.items.clone()])
+        {
             event.is_void = is_void;
             if let (true, OpError::ConditionFailed { current }) = (position == Some(at), error) {
                 let current = current.as_deref();
@@ -174,7 +177,8 @@ impl World {
             (false, false) => "commits",
         });
         let mut found: Vec<Found> = Vec::new();
-        for (at, event) in self.sim.history.registers[pending.items.clone()].iter_mut().enumerate() {
+        for (at, event) in (self.first_recorded(pending)..).zip(&mut self.sim.history.registers[pending.items.clone()])
+        {
             event.call.ended = Some(self.sim.now_us);
             let Some(ItemResult { revision, value, answer, expires_ms, .. }) = results.get(at) else { continue };
             let answer = || numbers(answer.as_deref().unwrap_or_default()).collect::<Vec<u64>>();
