@@ -4,6 +4,7 @@ use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::job::ReceiptJob;
 use mks_logic::protocol::message::{Message, Tag};
@@ -60,7 +61,9 @@ impl Invariant for Bounds {
         // - Nothing refuses the steps that free a key for the requests that wait for it.
         let settling = self.settling.entry(node).or_default();
         for effect in effects {
-            if let Effect::Send { to, message: Message::Forwarded { tag, .. } } = effect {
+            if let Effect::Send { to, message: Message::Forwarded { tag, reply } } = effect
+                && *reply != Ok(Answer::Waiting)
+            {
                 settling.remove(&(*to, *tag));
             }
         }
