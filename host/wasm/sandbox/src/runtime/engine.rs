@@ -2,6 +2,7 @@
 
 use super::cpu_clock::thread_cpu_time;
 use super::panic_text::panic_text;
+use super::ticker::Ticker;
 use super::values::Siblings;
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
@@ -14,8 +15,8 @@ use wasmtime::{AsContext, Config, Enabled, InstanceAllocationStrategy, PoolingAl
 use wasmtime::{OutOfMemory, PoolConcurrencyLimitError, ResourceLimiter};
 use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline};
 
-/// The interval between wasmtime epoch ticks. A shorter interval gives finer deadlines, but wakes an idle node more
-/// often.
+/// The interval between wasmtime epoch ticks. A shorter interval gives finer deadlines, but costs more CPU time while
+/// plugins run.
 const TICK: Duration = Duration::from_millis(5);
 /// The stack limit of a plugin, in bytes. Failures on inputs of up to 1 KiB can quarantine a plugin, so a parser needs
 /// room for 1,024 levels of nesting. JSON in Python takes about 400 bytes a level.
@@ -59,6 +60,7 @@ pub(crate) struct HostState {
     limits: StoreLimits,
     /// Tracks the deadline of the current call.
     timer: CallTimer,
+    ticker: Ticker,
     /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
     /// The part of `memory_bytes` with which the instance started, up to [`INITIAL_BYTES_MAX`].
@@ -82,6 +84,14 @@ impl HostState {
     /// The memory that counts for the instance's limit, in bytes.
     pub(crate) const fn grown_bytes(&self) -> usize {
         self.memory_bytes.saturating_sub(self.initial_bytes)
+    }
+
+    /// Asks for the ticks until the next check of a call that goes on.
+    fn after_check(&self, update: UpdateDeadline) -> UpdateDeadline {
+        if let UpdateDeadline::Continue(ticks) = update {
+            self.ticker.request(ticks);
+        }
+        update
     }
 
     /// Raises the instance's memory limit to at least `bytes`.
@@ -180,6 +190,7 @@ struct Stopping;
 /// The wasmtime engine, with the resource limits of its plugin instances.
 pub(crate) struct Engine {
     engine: wasmtime::Engine,
+    ticker: Ticker,
     /// The number of plugin calls that have ended with [`CallError::NoSpace`].
     shortages: AtomicU64,
     is_stopping: Arc<AtomicBool>,
@@ -202,10 +213,13 @@ impl Engine {
         // systems have a small or restricted address space.
         let engine =
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
-        start_clock(&engine, tick).map_err(|error| SandboxError::Engine(error.to_string()))?;
+        let weak = engine.weak();
+        let advance = move || weak.upgrade().inspect(wasmtime::Engine::increment_epoch).is_some();
+        let ticker = Ticker::start(tick, advance).map_err(|error| SandboxError::Engine(error.to_string()))?;
         let SandboxOptions { answer_bytes_max, instance_bytes_max, .. } = *options;
         Ok(Self {
             engine,
+            ticker,
             shortages: AtomicU64::new(0),
             is_stopping: Arc::default(),
             answer_bytes_max,
@@ -262,6 +276,7 @@ impl Engine {
         let state = HostState {
             limits,
             timer,
+            ticker: self.ticker.clone(),
             memory_bytes: 0,
             initial_bytes: 0,
             grown_bytes_max: self.instance_bytes_max,
@@ -273,7 +288,10 @@ impl Engine {
         store.limiter(|state| state);
         store.set_hostcall_fuel(self.answer_bytes_max);
         store.set_max_component_handles(HANDLES_MAX);
-        store.epoch_deadline_callback(|mut store| Ok(store.data_mut().timer.check(thread_cpu_time())));
+        store.epoch_deadline_callback(|mut store| {
+            let update = store.data_mut().timer.check(thread_cpu_time());
+            Ok(store.data().after_check(update))
+        });
         deadline.start(&mut store);
         store
     }
@@ -282,7 +300,10 @@ impl Engine {
     pub(crate) fn interruptible_store(&self, deadline: Deadline) -> Store<HostState> {
         let mut store = self.store(deadline);
         let is_stopping = Arc::clone(&self.is_stopping);
-        store.epoch_deadline_callback(move |mut store| store.data_mut().timer.on_tick(is_stopping.load(Relaxed)));
+        store.epoch_deadline_callback(move |mut store| {
+            let update = store.data_mut().timer.on_tick(is_stopping.load(Relaxed))?;
+            Ok(store.data().after_check(update))
+        });
         store
     }
 
@@ -292,7 +313,8 @@ impl Engine {
         store.data_mut().grown_bytes_max = memory_bytes;
         store.epoch_deadline_callback(|mut store| {
             let left = store.data_mut().timer.left(thread_cpu_time());
-            Ok(if left.is_zero() { UpdateDeadline::Interrupt } else { UpdateDeadline::Continue(1) })
+            let update = if left.is_zero() { UpdateDeadline::Interrupt } else { UpdateDeadline::Continue(1) };
+            Ok(store.data().after_check(update))
         });
         store
     }
@@ -337,6 +359,7 @@ impl Deadline {
     pub(crate) fn start(self, store: &mut Store<HostState>) {
         store.data_mut().timer = CallTimer::of(self);
         store.set_epoch_deadline(1);
+        store.data().ticker.request(1);
     }
 
     /// Describes a failed call in one line, using the plugin's panic message if there is one.
@@ -483,19 +506,6 @@ fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
         .table_keep_resident(keep_table)
         .pagemap_scan(Enabled::Auto);
     pool
-}
-
-/// Starts a thread that increments the wasmtime epoch on every tick, until the engine is dropped.
-fn start_clock(engine: &wasmtime::Engine, interval: Duration) -> std::io::Result<()> {
-    let engine = engine.weak();
-    let tick = move || {
-        while let Some(engine) = engine.upgrade() {
-            engine.increment_epoch();
-            drop(engine);
-            std::thread::sleep(interval);
-        }
-    };
-    std::thread::Builder::new().name("plugin-clock".into()).stack_size(64 << 10).spawn(tick).map(drop)
 }
 
 /// Feeds a [`Hash`] value into BLAKE3. The standard library's hasher is not stable across Rust versions.

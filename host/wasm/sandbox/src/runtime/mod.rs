@@ -4,6 +4,7 @@ pub(crate) mod bindings;
 pub(crate) mod values;
 pub(crate) mod cpu_clock;
 mod panic_text;
+mod ticker;
 pub(crate) mod engine;
 pub(crate) mod budget;
 mod siblings;
