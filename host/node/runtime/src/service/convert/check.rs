@@ -27,8 +27,9 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Item, Operation, OperationKind};
 use mks_logic::protocol::request::{CallPart, Origin, Request, Turn};
 use mks_logic::protocol::session::Session;
+use mks_os::clock::wall_ms;
 use mks_proto::v1::{self, session_operation};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 /// Validates protobuf requests and converts them into requests for the node's state machine.
 #[derive(Clone, Copy, Debug)]
@@ -412,7 +413,7 @@ impl<'a> Checker<'a> {
         if item.value.is_none() && item.expires_ms.is_some() {
             return Err(Fault::invalid("expires_ms is set on a delete, which has no lifetime; leave it out"));
         }
-        ttl_ms(None, item.expires_ms, unix_ms)?;
+        ttl_ms(None, item.expires_ms, wall_ms)?;
         Ok((Item { condition, key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
     }
 
@@ -455,7 +456,7 @@ impl<'a> Checker<'a> {
             quorum: quorum_of_all,
             durability: durability(options.durability)?,
             deadline_ms: self.deadline_ms(options.deadline_ms)?,
-            ttl_ms: ttl_ms(options.ttl_ms, options.expires_ms, unix_ms)?,
+            ttl_ms: ttl_ms(options.ttl_ms, options.expires_ms, wall_ms)?,
             expires_ms: options.expires_ms,
             keeps_ttl: false,
             question: None,
@@ -538,10 +539,6 @@ fn check_retry(options: &v1::WriteOptions) -> Result<(), Fault> {
         ));
     }
     Ok(())
-}
-
-fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
 /// Returns a write's TTL, unless it also has an expiry time, or that time had passed when the write began.

@@ -1,7 +1,7 @@
 //! Validates transactions. Each item needs the rights of the single request that does the same.
 
 use super::condition::condition;
-use super::{Checker, check_retry, request_id, unix_ms};
+use super::{Checker, check_retry, request_id};
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Keyspace, TRANSACTION_LEVEL};
 use mks_logic::coordinator::retry::plausible_made_ms;
@@ -9,12 +9,13 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::transaction::{ITEMS_MAX, ItemAction, TransactionItem};
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::request::Request;
+use mks_os::clock::wall_ms;
 use mks_proto::v1::{self, transact_item::Action};
 
 /// The earliest time at which an attempt may have begun. One that committed before an item expired has written the
 /// other items too, so its retry must not be refused for that expiry.
 fn first_attempt_ms(options: &v1::WriteOptions) -> Result<u64, Fault> {
-    let now_ms = unix_ms();
+    let now_ms = wall_ms();
     Ok(match request_id(&options.request_id)?.and_then(|id| plausible_made_ms(id, now_ms)) {
         Some(made_ms) if options.retried || options.may_be_first => made_ms.min(now_ms),
         None if options.retried => 0,
