@@ -114,7 +114,10 @@ fn item_path<U: 'static>() -> &'static [&'static [usize]] {
 fn count(mut message: &[u8], path: &[&[usize]]) -> usize {
     let Some((wanted, inner)) = path.split_first() else { return 0 };
     let mut items = 0_usize;
-    while let Ok(key) = decode_length_delimiter(&mut message) {
+    // An error of prost allocates, so the end of the message must not cause one.
+    while !message.is_empty()
+        && let Ok(key) = decode_length_delimiter(&mut message)
+    {
         // The protobuf wire types: varint, 64-bit, length-delimited and 32-bit.
         let length = match key & 7 {
             0 => decode_length_delimiter(&mut message).map(|_| 0),

@@ -12,6 +12,7 @@ pub use demand::{BYTES_PER_COST, FIRST_GETS_MAX, GETS_AT_ONCE_MAX};
 pub use turns::{Turn, Turns};
 pub use window::{Started, WRITE_SLACK_US, Window};
 
+use crate::model::counter_map;
 use crate::model::id::{Key, KeyspaceId};
 use crate::model::limits::Limits;
 use crate::model::time::MonoUs;
@@ -23,7 +24,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use demand::{FlowId, named_key, turn_key};
 use hashbrown::HashTable;
 use window::{SLACK_US, Wait};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Work that needs at most this much memory is small. It is admitted while large work has used up the budget.
 pub const SMALL_BYTES: usize = 64 << 10;
@@ -116,7 +116,7 @@ pub(crate) trait Recipient: Copy + Ord {
 }
 
 fn hash_of(waiter: impl Recipient) -> u64 {
-    xxh3_64(&waiter.number().to_le_bytes())
+    counter_map::hash(waiter.number())
 }
 
 /// Who waits for a request, with a number that rises with each request. A peer may send one request twice.

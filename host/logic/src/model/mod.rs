@@ -1,6 +1,7 @@
 //! The data model: identifiers, clocks, versions, causal contexts and records.
 
 pub(crate) mod impossible;
+pub mod counter_map;
 pub mod id;
 pub mod kind;
 pub mod time;

@@ -1,6 +1,7 @@
 //! Holds the operations that this node coordinates, and accounts for their deadlines and their memory.
 
 use super::{Op, Waiter};
+use crate::model::counter_map::CounterMap;
 use crate::model::id::Epoch;
 use crate::model::time::MonoUs;
 use crate::protocol::error::OpError;
@@ -13,8 +14,8 @@ use alloc::vec::Vec;
 #[derive(Debug, Default)]
 pub(crate) struct OpTable {
     /// The operations that this node coordinates, keyed by tag. A tag is the id that matches the owners' answers to an
-    /// operation. The boxes keep the map from moving several large entries for each insertion and removal.
-    by_tag: BTreeMap<Tag, Box<Op>>,
+    /// operation. The boxes keep the free slots of the map small.
+    by_tag: CounterMap<Box<Op>>,
     /// The memory used by operations that have not replied yet.
     unreplied_bytes: usize,
     /// The number of operations in `by_tag` for which [`Op::keeps_client_waiting`] is true.
@@ -37,42 +38,46 @@ pub(crate) struct OpTable {
 
 impl OpTable {
     pub(crate) fn get(&self, tag: &Tag) -> Option<&Op> {
-        self.by_tag.get(tag).map(Box::as_ref)
+        self.by_tag.get(tag.0).map(Box::as_ref)
     }
 
     pub(crate) fn get_mut(&mut self, tag: &Tag) -> Option<&mut Op> {
-        self.by_tag.get_mut(tag).map(Box::as_mut)
+        self.by_tag.get_mut(tag.0).map(Box::as_mut)
     }
 
     pub(crate) fn contains(&self, tag: &Tag) -> bool {
-        self.by_tag.contains_key(tag)
+        self.get(tag).is_some()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Tag, &Op)> {
-        self.by_tag.iter().map(|(tag, op)| (tag, &**op))
+    pub(crate) fn any(&self, matches: impl Fn(&Op) -> bool) -> bool {
+        self.by_tag.any(|op| matches(op))
+    }
+
+    /// The tags of the operations that match, oldest first.
+    pub(crate) fn tags_where(&self, matches: impl Fn(&Op) -> bool) -> Vec<Tag> {
+        self.by_tag.keys_where(|op| matches(op)).into_iter().map(Tag).collect()
     }
 
     pub(crate) fn tags(&self) -> Vec<Tag> {
-        self.by_tag.keys().copied().collect()
+        self.tags_where(|_| true)
     }
 
     pub(crate) fn insert(&mut self, tag: Tag, op: Op) {
         self.deadlines.insert((op.deadline, tag));
         self.unreplied_bytes += op.bytes;
         self.awaited += usize::from(op.keeps_client_waiting());
-        let replaced = self.by_tag.insert(tag, Box::new(op));
-        debug_assert!(replaced.is_none(), "each operation has its own tag");
+        self.by_tag.insert(tag.0, Box::new(op));
     }
 
     /// Records how much memory an operation uses.
     pub(crate) fn set_bytes(&mut self, tag: Tag, bytes: usize) {
-        let Some(op) = self.by_tag.get_mut(&tag) else { return };
+        let Some(op) = self.by_tag.get_mut(tag.0) else { return };
         self.unreplied_bytes = self.unreplied_bytes - op.bytes + bytes;
         op.bytes = bytes;
     }
 
     pub(crate) fn remove(&mut self, tag: Tag) -> Option<Op> {
-        let op = self.by_tag.remove(&tag)?;
+        let op = self.by_tag.remove(tag.0)?;
         self.deadlines.remove(&(op.deadline, tag));
         self.awaited -= usize::from(op.keeps_client_waiting());
         if op.waiter == Waiter::Replied {
@@ -87,7 +92,7 @@ impl OpTable {
 
     /// Keeps an operation that has replied until the given time, to collect the answers of slow owners.
     pub(crate) fn start_lingering(&mut self, tag: Tag, until: u64, bytes: usize) {
-        let Some(op) = self.by_tag.get_mut(&tag) else { return };
+        let Some(op) = self.by_tag.get_mut(tag.0) else { return };
         self.deadlines.remove(&(op.deadline, tag));
         self.deadlines.insert((until, tag));
         self.awaiting_epoch.remove(&tag);
@@ -101,7 +106,7 @@ impl OpTable {
     }
 
     pub(crate) fn set_deadline(&mut self, tag: Tag, deadline: MonoUs) {
-        let Some(op) = self.by_tag.get_mut(&tag) else { return };
+        let Some(op) = self.by_tag.get_mut(tag.0) else { return };
         self.deadlines.remove(&(op.deadline, tag));
         self.deadlines.insert((deadline, tag));
         op.deadline = deadline;
@@ -109,7 +114,7 @@ impl OpTable {
 
     /// Brings the hedge timers of the chosen operations forward to `now`.
     pub(crate) fn hedge_now(&mut self, now: MonoUs, is_chosen: impl Fn(&Op) -> bool) {
-        let timers = self.hedges.extract_if(.., |(_, tag)| self.by_tag.get(tag).is_some_and(|op| is_chosen(op)));
+        let timers = self.hedges.extract_if(.., |(_, tag)| self.by_tag.get(tag.0).is_some_and(|op| is_chosen(op)));
         let timers: Vec<_> = timers.map(|(_, tag)| (now, tag)).collect();
         self.hedges.extend(timers);
     }

@@ -137,11 +137,12 @@ impl Node {
     /// Whether this node coordinates a write of `key` with the timestamp `written`, and has not replied to it yet.
     #[must_use]
     pub fn is_writing(&self, key: &Key, written: Hlc) -> bool {
-        let mut running = self.ops.iter().map(|(_, op)| op).filter(|op| op.waiter != Waiter::Replied);
         // A touch repeats the timestamp of another write.
         let is_it = |version: &Version| version.written == written && !version.is_touched();
-        running
-            .any(|op| matches!(&op.kind, OpKind::Write { op, .. } if is_it(&op.write.version) && op.write.key == *key))
+        self.ops.any(|op| {
+            op.waiter != Waiter::Replied
+                && matches!(&op.kind, OpKind::Write { op, .. } if is_it(&op.write.version) && op.write.key == *key)
+        })
     }
 
     /// The partitions that are moving to or from this node.

@@ -84,11 +84,22 @@ impl KvService {
         request: Request<M>,
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
     ) -> Result<(Reply, TokenSigner), Fault> {
-        let handle = &self.handle;
         let retried = is_repeated(request.metadata());
         if retried {
             self.let_node_start(&request).await;
         }
+        self.begin(request, retried, check)?.await
+    }
+
+    /// The part of [`Self::execute`] that does not wait. Its large values stay out of the future, which tonic moves
+    /// several times.
+    fn begin<M, C: FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>>(
+        &self,
+        request: Request<M>,
+        retried: bool,
+        check: C,
+    ) -> Result<impl Future<Output = Result<(Reply, TokenSigner), Fault>> + use<M, C>, Fault> {
+        let handle = &self.handle;
         let unread = self.unread(&request);
         let caller = Caller::of(&request)?;
         let timeout = time_left(&request);
@@ -104,13 +115,15 @@ impl KvService {
         handle.check_backlog(&request)?;
         request.connection = unread.connection(handle.node);
         let signer = handle.signer(&request);
-        let mut reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
-        disclosure.apply(&mut reply);
-        caller.charge(&reply);
-        // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the gRPC body
-        // makes the lasting reservation, before this task yields.
-        drop(unread.hold(&mut reply)?);
-        Ok((reply, signer))
+        Ok(handle.begin_call(request, span.as_ref().map(Span::as_parent)).map(move |mut reply| {
+            drop(span);
+            disclosure.apply(&mut reply);
+            caller.charge(&reply);
+            // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the gRPC
+            // body makes the lasting reservation, before this task yields.
+            drop(unread.hold(&mut reply)?);
+            Ok((reply, signer))
+        }))
     }
 
     /// Validates a client's request. If the request is malformed, increments the metric of malformed inputs.

@@ -160,7 +160,7 @@ impl Node {
             OpKind::Watch(op) => op.poll.waits && self.view.misses_writes(self.view.me, op.poll.span.place()),
             _ => false,
         };
-        let tags: Vec<Tag> = self.ops.iter().filter(|(_, op)| waits_in_vain(op)).map(|(tag, _)| *tag).collect();
+        let tags = self.ops.tags_where(waits_in_vain);
         for tag in tags {
             self.watch_timed_out(step, tag);
         }
@@ -375,7 +375,7 @@ impl Node {
             return;
         }
         let polls_lost = |op: &Op| matches!(&op.kind, OpKind::Watch(op) if is_lost(op.poll.span.place()));
-        let tags: Vec<Tag> = self.ops.iter().filter(|(_, op)| polls_lost(op)).map(|(tag, _)| *tag).collect();
+        let tags = self.ops.tags_where(polls_lost);
         for tag in tags {
             self.finish(step, tag, Err(OpError::NoOwner));
         }

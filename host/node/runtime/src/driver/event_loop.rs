@@ -15,7 +15,7 @@ use crate::driver::event::{Event, EventReceiver, PeerFrame};
 use crate::driver::pauses::Pauses;
 use crate::driver::peer::{Link, LinkParts};
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
-use crate::net::{BufferBudget, Reservation, Unread};
+use crate::net::{BufferBudget, Reservation, Unread, when_woken};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
 use crate::service::backlogs::Backlogs;
@@ -27,6 +27,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Entry, State};
+use mks_logic::model::counter_map::CounterMap;
 use mks_logic::model::id::{Epoch, Incarnation, KeyspaceId, NodeId};
 use mks_logic::model::time::{MonoUs, Now};
 use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
@@ -147,7 +148,7 @@ struct EventLoop {
     done_at_once: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
-    waiting: BTreeMap<Ticket, PendingRequest>,
+    waiting: CounterMap<PendingRequest>,
     /// Brings the tickets of the open calls that have ended.
     closed: (mpsc::UnboundedSender<Ticket>, mpsc::UnboundedReceiver<Ticket>),
     /// The replies to single requests that wait for [`Self::flush`].
@@ -189,7 +190,7 @@ async fn run_until(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Ex
         effects: Vec::new(),
         done_at_once: VecDeque::new(),
         tickets: 0,
-        waiting: BTreeMap::new(),
+        waiting: CounterMap::default(),
         closed: mpsc::unbounded_channel(),
         replies: Vec::new(),
         unread: Unread::new(Arc::clone(&parts.buffer_budget)),
@@ -227,6 +228,7 @@ impl EventLoop {
         let mut view = interval(VIEW_PERIOD);
         view.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut wake = std::pin::pin!(sleep_until(Instant::now()));
+        let mut stopped = when_woken(stop.wait_for(|stop| *stop));
         loop {
             self.report_unwritten();
             self.flush();
@@ -237,7 +239,7 @@ impl EventLoop {
             self.arm_timer(wake.as_mut());
             let awaits_readers = self.unwritten_bytes > 0 && self.parts.node.waiting() > 0;
             tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return ExitReason::Stopped,
+                _ = &mut stopped => return ExitReason::Stopped,
                 first = self.parts.events.recv() => {
                     let Some(first) = first else { return ExitReason::Stopped };
                     let further = self.parts.events.waiting();
@@ -370,10 +372,10 @@ impl EventLoop {
 
     /// Tells the logic which requests have lost their callers. Their replies then count in no metric.
     fn end_abandoned(&mut self) {
-        let gone = self.waiting.extract_if(.., |_, request| request.waiter.has_gone());
-        let tickets: Vec<Ticket> = gone.map(|(ticket, _)| ticket).collect();
-        if !tickets.is_empty() {
-            self.step(Input::Abandoned(tickets));
+        let gone = self.waiting.keys_where(|request| request.waiter.has_gone());
+        if !gone.is_empty() {
+            gone.iter().for_each(|ticket| drop(self.waiting.remove(*ticket)));
+            self.step(Input::Abandoned(gone.into_iter().map(Ticket).collect()));
         }
     }
 
@@ -435,7 +437,7 @@ impl EventLoop {
             self.parts.metrics.traffic.request(&request.operation);
         }
         let listed = if let Operation::List(listing) = &request.operation { Some(listing.span.keyspace) } else { None };
-        self.waiting.insert(ticket, PendingRequest { waiter, kind, listed, since_us: now.mono_us });
+        self.waiting.insert(ticket.0, PendingRequest { waiter, kind, listed, since_us: now.mono_us });
         self.step_at(now, Input::Client { ticket, request }, trace);
     }
 
@@ -468,23 +470,24 @@ impl EventLoop {
     /// requested read at once, that answer becomes the next input.
     ///
     /// Inputs that have arrived together share `now`. It must have been read after they arrived.
-    fn step_at(&mut self, now: Now, input: Input, mut trace: Option<Parent>) {
-        let mut effects = std::mem::take(&mut self.effects);
-        let mut next = Some(input);
-        while let Some(input) = next {
-            if let Some(traced) = &mut self.traced {
-                traced.input(&input, trace.take());
-            }
-            if let Input::Done(done) = &input {
-                self.parts.disk.note_done(done.job);
-            }
-            self.parts.node.step(now, input, &*self.parts.resolve, &mut effects);
-            self.parts.links.clock.set_hlc(self.parts.node.clock());
-            for effect in effects.drain(..) {
-                self.execute(effect);
-            }
-            next = self.done_at_once.pop_front().map(Input::Done);
+    fn step_at(&mut self, now: Now, input: Input, trace: Option<Parent>) {
+        self.step_once(now, input, trace);
+        while let Some(done) = self.done_at_once.pop_front() {
+            self.step_once(now, Input::Done(done), None);
         }
+    }
+
+    fn step_once(&mut self, now: Now, input: Input, trace: Option<Parent>) {
+        if let Some(traced) = &mut self.traced {
+            traced.input(&input, trace);
+        }
+        if let Input::Done(done) = &input {
+            self.parts.disk.note_done(done.job);
+        }
+        let mut effects = std::mem::take(&mut self.effects);
+        self.parts.node.step(now, input, &*self.parts.resolve, &mut effects);
+        self.parts.links.clock.set_hlc(self.parts.node.clock());
+        effects.drain(..).for_each(|effect| self.execute(effect));
         self.effects = effects;
     }
 
@@ -516,7 +519,7 @@ impl EventLoop {
             Effect::Opened(ticket) => {
                 // If the caller has gone, dropping the call closes it.
                 let call = OpenCall { ticket, closed: self.closed.0.clone() };
-                if let Some(PendingRequest { waiter: Waiter::Opening(turn), .. }) = self.waiting.remove(&ticket) {
+                if let Some(PendingRequest { waiter: Waiter::Opening(turn), .. }) = self.waiting.remove(ticket.0) {
                     drop(turn.send(Ok(call)));
                 }
             }
@@ -524,7 +527,7 @@ impl EventLoop {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        if let Some(PendingRequest { waiter, kind, listed, since_us }) = self.waiting.remove(&ticket) {
+        if let Some(PendingRequest { waiter, kind, listed, since_us }) = self.waiting.remove(ticket.0) {
             if let Some(kind) = kind {
                 self.parts.metrics.reply(kind, &reply, self.parts.links.clock.mono_us().saturating_sub(since_us));
                 if let (Some(keyspace), Ok(Answer::Listed { count, .. })) = (listed, &reply) {

@@ -8,7 +8,7 @@
 //! (its *window*). If the client stops reading responses, the stream is no longer polled. Replies that arrive in that
 //! time count against the memory limit for [`Unread`] responses.
 
-use crate::net::{OversizedMessages, Reservation, Stopping, Unread};
+use crate::net::{OversizedMessages, Reservation, Stopping, Unread, when_woken};
 use crate::observe::metrics::{GaugeGuard, Surface};
 use crate::security::Caller;
 use crate::service::call::{Call, SessionReply, Waiter};
@@ -112,7 +112,7 @@ impl<I> Session<I> {
             inbound: Some(inbound),
             refused,
             broken: None,
-            phase: Phase::Serving(Box::pin(stopping.wait())),
+            phase: Phase::Serving(Box::pin(when_woken(stopping.wait()))),
             welcomed: false,
             waiting: Vec::new().into_iter(),
             in_flight: 0,

@@ -34,6 +34,8 @@ pub use upload::{KeptUpload, MeteredBody};
 
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use mks_tls::{Port, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use spare::SpareConnections;
@@ -102,6 +104,11 @@ impl Stopping {
         // `wait_for` fails if the channel's sender was dropped. Treat that as a shutdown too.
         drop(self.0.wait_for(|stopping| *stopping).await);
     }
+}
+
+/// Polls `future` only after it was woken. In a busy task, the wait for a rare event then takes no lock at each poll.
+pub(crate) fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> + Unpin {
+    FuturesUnordered::from_iter([future]).into_future().map(|(output, _)| output.expect("the set has one future"))
 }
 
 /// Accepts connections and runs `serve` for each. After `stopping` fires, waits up to [`STOP_GRACE`] for the open ones.

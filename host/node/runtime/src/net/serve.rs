@@ -12,10 +12,13 @@ use super::outgoing::messages::with_real_body;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;
-use super::upload::{CLIENT_TIMEOUT_MAX, CONNECTION_WINDOW_BYTES, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads};
-use crate::net::{self, Admission, Stopping};
+use super::upload::{
+    CLIENT_TIMEOUT_MAX, CONNECTION_WINDOW_BYTES, KeptUpload, MeteredBody, STREAM_WINDOW_BYTES, WaitingUploads,
+};
+use crate::net::{self, Admission, Stopping, when_woken};
 use crate::observe::metrics::{Metrics, Surface};
-use crate::security::{Caller, Connection, Security};
+use crate::security::{Caller, ChangeRecord, Connection, Security};
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
@@ -123,6 +126,14 @@ impl Timeouts {
     }
 }
 
+/// Why a connection is no longer served as usual.
+enum Interruption {
+    Ended(hyper::Result<()>),
+    Stopping,
+    Stalled,
+    Idle,
+}
+
 /// The state that all connections of one port share.
 #[derive(Clone)]
 struct Server {
@@ -155,7 +166,6 @@ impl Server {
         }
         let surface = self.surface;
         let metrics = self.metrics.clone();
-        let stopping = self.stopping.clone();
         let unread = Unread::new(Arc::clone(&self.budget));
         let served_connection = Arc::new(ServedConnection {
             server: self,
@@ -169,7 +179,7 @@ impl Server {
         let (served, reading) = (Arc::clone(&served_connection), turns.clone());
         let service = service_fn(move |request| {
             let (served_connection, queued) = (Arc::clone(&served), reading.queued());
-            // hyper and tokio move a future several times, and this one has 2 KiB.
+            // hyper and tokio move a future several times, and this one is large.
             Box::pin(async move { Ok::<_, Infallible>(served_connection.call(request, queued).await) })
         });
         let mut authorities = AuthorityFilter::new(PREFACE.len());
@@ -177,16 +187,18 @@ impl Server {
         let io = TokioIo::new(IncomingStream::new(&head, CorkedStream::new(stream), &turns, pass));
         let connection = protocol(port).serve_connection(io, service);
         tokio::pin!(connection);
-        let ended = tokio::select! {
-            ended = turns.drive(connection.as_mut()) => ended,
-            () = stopping.wait() => {
+        let interrupted = tokio::select! {
+            ended = turns.drive(connection.as_mut()) => Interruption::Ended(ended),
+            interruption = when_woken(served_connection.interruption()) => interruption,
+        };
+        let ended = match interrupted {
+            Interruption::Ended(ended) => ended,
+            Interruption::Stopping => {
                 connection.as_mut().graceful_shutdown();
                 turns.drive(connection.as_mut()).await
             }
-            () = served_connection.unread.stalled() => {
-                return net::closed_stalled(surface, &served_connection.connection);
-            }
-            () = served_connection.idle() => {
+            Interruption::Stalled => return net::closed_stalled(surface, &served_connection.connection),
+            Interruption::Idle => {
                 connection.as_mut().graceful_shutdown();
                 let left = tokio::time::timeout(net::STOP_GRACE, turns.drive(connection.as_mut())).await;
                 match left {
@@ -207,13 +219,13 @@ impl Server {
         }
     }
 
-    async fn call(&self, mut request: Request<Incoming>, uploads: Arc<WaitingUploads>) -> Response<Body> {
-        if !request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-            self.metrics.malformed(self.surface);
-            let mut response = Response::new(Body::empty());
-            *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-            return response;
-        }
+    /// Passes a call to its service. The request is not part of the future, which stays small that way.
+    fn call(
+        &self,
+        mut request: Request<Incoming>,
+        uploads: Arc<WaitingUploads>,
+        client_timeout: Option<Duration>,
+    ) -> impl Future<Output = Response<Body>> {
         let refused = (request.uri().path() == SESSION_PATH).then(Arc::<OversizedMessages>::default);
         if let Some(refused) = &refused {
             request.extensions_mut().insert(Arc::clone(refused));
@@ -222,23 +234,32 @@ impl Server {
         let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
         let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
         let has_one_message = is_single_request(&request);
-        let client_timeout = client_timeout(&request);
         let (head, body) = request.into_parts();
         let (body, budget) = (SizeLimitedBody::new(body, bytes_max, refused), Arc::clone(&self.budget));
         let mut body = MeteredBody::of_messages(body, budget, uploads, self.timeouts.message, client_timeout);
         let upload = has_one_message.then(|| body.keep());
         let request = Request::from_parts(head, Body::new(body));
-        let Ok(Ok(response)) = tokio::time::timeout(timeout, self.services.call(request)).await else {
-            return Status::deadline_exceeded("no answer in time: the request arrived too slowly, or takes too long")
-                .into_http();
-        };
-        if let (Some(upload), Some(_)) = (upload, code_of(&response)) {
-            upload.end_refused();
-        }
-        if refused_undecoded(&response) {
-            self.metrics.malformed(self.surface);
-        }
-        with_real_body(response)
+        tokio::time::timeout(timeout, self.services.call(request)).map(move |answered| {
+            let Ok(Ok(response)) = answered else {
+                let message = "no answer in time: the request arrived too slowly, or takes too long";
+                return Status::deadline_exceeded(message).into_http();
+            };
+            if let Some(code) = code_of(&response) {
+                upload.iter().for_each(KeptUpload::end_refused);
+                if is_refused_undecoded(code) {
+                    self.metrics.malformed(self.surface);
+                }
+            }
+            with_real_body(response)
+        })
+    }
+
+    /// The answer to a request that is no gRPC call.
+    fn refuse_media_type(&self) -> Response<Body> {
+        self.metrics.malformed(self.surface);
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        response
     }
 }
 
@@ -259,40 +280,48 @@ impl ServedConnection {
             let busy = Status::from(Fault::too_many_connections());
             return Outgoing::wrap(busy.into_http(), Arc::clone(&self.unread));
         }
-        let now = Instant::now();
-        let is_late = |queued: Queued| queued.is_late(now, client_timeout(&request).unwrap_or(CLIENT_TIMEOUT_MAX));
+        let timeout = client_timeout(&request);
+        let is_late = |queued: Queued| queued.is_late(Instant::now(), timeout.unwrap_or(CLIENT_TIMEOUT_MAX));
         if queued.is_some_and(is_late) && is_single_request(&request) {
             self.server.budget.count_refusal();
             return Outgoing::wrap(read_too_late(), Arc::clone(&self.unread));
         }
-        request.extensions_mut().insert(CallBegan(queued.map_or(now, |queued| queued.arrived)));
+        if timeout.is_some() {
+            request.extensions_mut().insert(CallBegan(queued.map_or_else(Instant::now, |queued| queued.arrived)));
+        }
         request.extensions_mut().insert(Arc::clone(&self.unread));
-        let response = self.authorized(request).await;
-        if is_accepted(&response) {
+        let mut record = match self.authorize(&mut request).await {
+            Ok(record) => record,
+            Err(fault) => return self.respond(Status::from(fault).into_http()),
+        };
+        let response = match is_grpc(&request) {
+            true => self.server.call(request, Arc::clone(&self.uploads), timeout).await,
+            false => self.server.refuse_media_type(),
+        };
+        if let Some(record) = &mut record {
+            record.outcome = outcome_of(&response);
+        }
+        self.respond(response)
+    }
+
+    fn respond(&self, response: Response<Body>) -> Response<Outgoing<Body>> {
+        if !self.used.load(Ordering::Relaxed) && is_accepted(&response) {
             self.used.store(true, Ordering::Relaxed);
         }
         Outgoing::wrap(response, Arc::clone(&self.unread))
     }
 
     /// Authenticates and authorizes a client's call before its message is read. The peer service checks its callers
-    /// itself.
-    async fn authorized(&self, mut request: Request<Incoming>) -> Response<Body> {
-        let mut record = None;
+    /// itself. Returns the audit record of a call that changes the cluster.
+    async fn authorize(&self, request: &mut Request<Incoming>) -> Result<Option<ChangeRecord>, Fault> {
         if self.connection.port == Port::Peer {
             request.extensions_mut().insert(Arc::clone(&self.connection));
-        } else {
-            let caller = match Caller::admit(&self.connection, request.uri().path(), request.headers()).await {
-                Ok(caller) => caller,
-                Err(fault) => return Status::from(fault).into_http(),
-            };
-            record = caller.change_record();
-            request.extensions_mut().insert(caller);
+            return Ok(None);
         }
-        let response = self.server.call(request, Arc::clone(&self.uploads)).await;
-        if let Some(record) = &mut record {
-            record.outcome = outcome_of(&response);
-        }
-        response
+        let caller = Caller::admit(&self.connection, request.uri().path(), request.headers()).await?;
+        let record = caller.change_record();
+        request.extensions_mut().insert(caller);
+        Ok(record)
     }
 
     /// Whether the server has accepted a call on this connection, or is handling a call now.
@@ -300,6 +329,14 @@ impl ServedConnection {
         // Use the `Arc` reference count to detect calls in progress. An idle connection has two references: its task
         // and its service. Each call in progress adds another.
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
+    }
+
+    async fn interruption(self: &Arc<Self>) -> Interruption {
+        tokio::select! {
+            () = self.server.stopping.clone().wait() => Interruption::Stopping,
+            () = self.unread.stalled() => Interruption::Stalled,
+            () = self.idle() => Interruption::Idle,
+        }
     }
 
     /// Completes if the connection is still unused when the time allowed for its first call has passed. A spare
@@ -334,6 +371,10 @@ fn protocol(port: Port) -> http2::Builder<TokioExecutor> {
         protocol.initial_connection_window_size(PEER_WINDOW_BYTES).initial_stream_window_size(PEER_WINDOW_BYTES);
     }
     protocol
+}
+
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Whether a call brings one request for data. A pipelined session brings many.
@@ -372,8 +413,8 @@ fn outcome_of(response: &Response<Body>) -> String {
 
 /// Whether the gRPC library rejected the message before a handler saw it. Such a message is undecodable, too long,
 /// compressed, or for an unknown method.
-fn refused_undecoded(response: &Response<Body>) -> bool {
-    matches!(code_of(response), Some(Code::Internal | Code::OutOfRange | Code::Unimplemented))
+const fn is_refused_undecoded(code: Code) -> bool {
+    matches!(code, Code::Internal | Code::OutOfRange | Code::Unimplemented)
 }
 
 /// Whether the response shows that the server accepted the call. Unauthenticated calls and calls to unknown methods are

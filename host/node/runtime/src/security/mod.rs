@@ -22,6 +22,7 @@ mod authenticate;
 mod changes;
 
 pub use caller::Caller;
+pub(crate) use changes::ChangeRecord;
 pub use connection::Connection;
 pub use methods::{METHODS, Method, NO_ROUTE, ROUTES};
 pub use permit::{Action, Permit};

@@ -234,16 +234,27 @@ impl Handle {
     /// Sends a request to the event loop and waits for the reply, like [`Self::call`]. The request is traced under the
     /// span `trace`.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
-        let _keys = match &request.operation {
+        self.begin_call(request, trace).await
+    }
+
+    /// Like [`Self::call_traced`], but sends the request at once. So the future need not have room for it.
+    pub(crate) fn begin_call(&self, request: Request, trace: Option<Parent>) -> impl Future<Output = Reply> + use<> {
+        let keys = match &request.operation {
             batch @ Operation::Batch { items } if request.part == CallPart::Whole => {
-                self.count_keys(OperationKind::Batch, batch.first_keyspace(), items.len())?
+                self.count_keys(OperationKind::Batch, batch.first_keyspace(), items.len())
             }
-            _ => None,
+            _ => Ok(None),
         };
-        let (sender, receiver) = oneshot::channel();
-        let shutdown_error = self.shutdown_error(&request);
-        self.submit(Call { request, waiter: Waiter::One(sender), trace });
-        receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
+        let sent = keys.map(|keys| {
+            let (sender, receiver) = oneshot::channel();
+            let shutdown_error = self.shutdown_error(&request);
+            self.submit(Call { request, waiter: Waiter::One(sender), trace });
+            (receiver, shutdown_error, keys)
+        });
+        async move {
+            let (receiver, shutdown_error, _keys) = sent?;
+            receiver.await.map_or(Err(shutdown_error), |(reply, _memory)| reply)
+        }
     }
 
     /// Refuses a request that the event loop would refuse at once, at a fraction of the cost.

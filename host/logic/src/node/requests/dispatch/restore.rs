@@ -5,7 +5,6 @@ use crate::model::id::{Key, KeyspaceId};
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::request::{Origin, Request};
-use alloc::vec::Vec;
 
 impl Node {
     /// Rejects a restore's request for an open keyspace, and any other request for a closed one.
@@ -44,9 +43,9 @@ impl Node {
             let has_changed = |key: &Key| began(before, key.keyspace) != began(&self.view.state, key.keyspace);
             op.waiter != Waiter::Replied && op.kind.key().is_some_and(has_changed)
         };
-        let affected = self.ops.iter().filter(|(_, op)| is_affected(op));
-        for (deadline, tag) in affected.map(|(tag, op)| (op.deadline, *tag)).collect::<Vec<_>>() {
-            self.timed_out(step, deadline, tag);
+        for tag in self.ops.tags_where(is_affected) {
+            let Some(op) = self.ops.get(&tag) else { continue };
+            self.timed_out(step, op.deadline, tag);
         }
     }
 }

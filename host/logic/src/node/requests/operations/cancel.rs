@@ -61,15 +61,13 @@ impl Node {
             OpKind::Write { .. } | OpKind::Batch(_) | OpKind::Validation(_) | OpKind::Dedup(_) => false,
             OpKind::Held(_) | OpKind::Queued(_) => false,
         };
-        let chosen = self.ops.iter().filter(|(_, op)| waiters.contains(&op.waiter) && is_read(op));
-        let outer: BTreeSet<Tag> = chosen.map(|(tag, _)| *tag).collect();
+        let outer = BTreeSet::from_iter(self.ops.tags_where(|op| waiters.contains(&op.waiter) && is_read(op)));
         if outer.is_empty() {
             return;
         }
         let serves_outer =
             |op: &Op| matches!(op.waiter, Waiter::Plugin(tag) | Waiter::Watch(tag) if outer.contains(&tag));
-        let inner = self.ops.iter().filter(|(_, op)| serves_outer(op) && is_read(op));
-        let inner: Vec<Tag> = inner.map(|(tag, _)| *tag).collect();
+        let inner = self.ops.tags_where(|op| serves_outer(op) && is_read(op));
         for tag in inner.into_iter().chain(outer) {
             let Some(op) = self.ops.get(&tag).filter(|op| op.waiter != Waiter::Replied) else { continue };
             if let OpKind::Forward { to, .. } = op.kind {

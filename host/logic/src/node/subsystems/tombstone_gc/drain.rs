@@ -59,7 +59,7 @@ impl TombstoneGc {
     /// Checks whether this node still has writes or hints from the epoch of `watermark` or earlier. Tombstone GC must
     /// wait for such writes and hints.
     pub(super) fn drain(&mut self, cx: &mut NodeContext<'_>, ops: &OpTable, watermark: Watermark) {
-        if ops.iter().filter_map(|(_, op)| oldest_epoch(op)).any(|epoch| epoch <= watermark.epoch) {
+        if ops.any(|op| oldest_epoch(op).is_some_and(|epoch| epoch <= watermark.epoch)) {
             self.undrained_reason = Undrained::Writes;
             self.drain = Drain::Idle(cx.now.mono_us + cx.view.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;

@@ -5,7 +5,7 @@ use super::outbox::message_bytes;
 use super::trust::{challenge_of, check_not_removed};
 use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
 use crate::driver::event::{Event, EventSender, PeerFrame};
-use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
+use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes, when_woken};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
 use crate::security::Connection;
@@ -149,7 +149,7 @@ impl Peer for PeerService {
                 if runs { receive_frames(from, is_bulk, &mut frames, observe, &metrics, &events).await } else { Ok(()) }
             };
             let taken = tokio::select! {
-                () = stopping.wait() => Ok(()),
+                () = when_woken(stopping.wait()) => Ok(()),
                 taken = taken => taken,
             };
             taken.err()

@@ -219,7 +219,9 @@ fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetRe
     let mut versions = versions.into_iter().map(version_message);
     match versions.next() {
         Some(version) => {
-            Ok(GetResponse { version: Some(version), siblings: versions.collect(), context, session: Bytes::new() })
+            // Collecting the iterator itself would reallocate its buffer, although there are seldom any siblings.
+            let siblings = versions.by_ref().collect();
+            Ok(GetResponse { version: Some(version), siblings, context, session: Bytes::new() })
         }
         None => Err(context),
     }
