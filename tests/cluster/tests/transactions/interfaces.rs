@@ -27,8 +27,8 @@ fn by_command(cluster: &Cluster, items: &Value, id: Option<&str>) -> (i32, Value
     (output.status, json.unwrap_or_else(|error| panic!("{error}: {output:?}")))
 }
 
-fn hex(id: &[u8]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
+fn id_text(id: &[u8]) -> String {
+    format!("{:032x}", u128::from_be_bytes(id.try_into().unwrap()))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,7 +51,7 @@ async fn a_checkout_over_http_and_by_command_takes_effect_once_or_not_at_all() {
         let shelf = |operation| json!({ "apply": name, "keyspace": "shelves", "operation": operation });
         results(json!([shelf("add 3")]), None);
 
-        let id = hex(&request_id());
+        let id = id_text(&request_id());
         let bought = results(json!([order(1), shelf("take 2")]), Some(&id));
         assert_eq!(bought[1]["reply"], "1");
         assert_eq!(results(json!([order(1), shelf("take 2")]), Some(&id)), Value::Null, "a retry");
@@ -67,7 +67,7 @@ async fn a_checkout_over_http_and_by_command_takes_effect_once_or_not_at_all() {
         assert_eq!((&read[1], &read[2]["answer"]), (&json!({ "absent": true }), &json!("1")));
 
         let made = request_id();
-        let (id, made_ms) = (hex(&made), u64::from_be_bytes(made[..8].try_into().unwrap()) >> 16);
+        let (id, made_ms) = (id_text(&made), u64::from_be_bytes(made[..8].try_into().unwrap()) >> 16);
         let held = json!([order(3), { "put": name, "sort": "hold", "value": "", "expires_ms": made_ms + 1 }]);
         std::thread::sleep(Duration::from_millis(2));
         assert_eq!(refusal(held.clone()).1, "INVALID");
