@@ -22,8 +22,8 @@ pub(crate) struct Epochs {
     /// earlier epoch after a power cut.
     latest: BTreeMap<(NodeId, u128), Epoch>,
     /// The epoch in which each write attempt began. A dot alone does not identify an attempt, because retries and other
-    /// keys can have the same dot. Two coordinators may even give their attempts the same timestamp.
-    began_in: BTreeMap<(Key, Dot, Hlc), BTreeMap<NodeId, Epoch>>,
+    /// keys can have the same dot.
+    began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
 impl Invariant for Epochs {
@@ -48,19 +48,22 @@ impl Invariant for Epochs {
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         let epoch = sim.machine(node).state.epoch;
-        let writes = effects.iter().filter_map(|effect| Some((effect, write_of(effect)?)));
-        for (effect, (key, version, is_new)) in writes.clone() {
-            let coordinates = version.dot.node == node || is_new && matches!(effect, Effect::Send { .. });
+        for effect in effects {
+            let Some((key, version, is_new)) = write_of(effect) else { continue };
+            let attempt = (key.clone(), version.dot, version.written);
             // Remember the epoch in which this write began. Do so only once the write has a dot, because a timestamp
             // alone does not identify it.
-            if coordinates && version.dot.counter > 0 {
-                let attempts = self.began_in.entry((key.clone(), version.dot, version.written)).or_default();
-                attempts.entry(node).or_insert(version.epoch);
+            if version.dot.node == node && version.dot.counter > 0 {
+                self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }
-        }
-        for (effect, (key, version, is_new)) in writes {
-            let attempts = self.began_in.get(&(key.clone(), version.dot, version.written));
-            let began_in = attempts.and_then(|attempts| attempts.values().max().copied()).unwrap_or(version.epoch);
+            // Another coordinator may give its own attempt the same timestamp, in a later epoch.
+            let is_sent = |effect: &Effect| {
+                matches!(effect, Effect::Send { .. }) && write_of(effect) == Some((key, version, true))
+            };
+            if version.dot.node != node && is_new && effects.iter().any(is_sent) {
+                self.began_in.entry(attempt.clone()).and_modify(|began_in| *began_in = version.epoch.max(*began_in));
+            }
+            let began_in = self.began_in.get(&attempt).copied().unwrap_or(version.epoch);
             if matches!(effect, Effect::Disk(Job::Write(_))) && is_new && began_in.0 + 1 < epoch.0 {
                 return Err(format!("{node} in {epoch} takes {:?} of {began_in}", version.dot));
             }

@@ -90,6 +90,11 @@ impl RegisterClients {
     }
 }
 
+/// The number of the write that has stored `value`, or of the touch that has set its expiry since.
+pub(super) fn latest_number(value: Option<&[u8]>, expires_ms: u64) -> Value {
+    value.map(number).max(expires_ms.checked_sub(TOUCHED_MS))
+}
+
 /// What a reply with `version` shows.
 pub(super) fn shown_state(is_typed: bool, version: Option<&Version>, ballot: Hlc) -> ShownState {
     let value = version.and_then(|version| version.value.as_deref());
@@ -97,7 +102,7 @@ pub(super) fn shown_state(is_typed: bool, version: Option<&Version>, ballot: Hlc
         return ShownState::List(numbers(value.unwrap_or_default()).collect());
     }
     let expires_ms = version.map_or(0, |version| version.expires_ms);
-    let value = value.map(number).max(expires_ms.checked_sub(TOUCHED_MS));
+    let value = latest_number(value, expires_ms);
     ShownState::Value { value, revision: version.and_then(Version::revision), expires_ms, ballot }
 }
 

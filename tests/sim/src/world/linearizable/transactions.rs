@@ -2,9 +2,9 @@
 //!
 //! The history has each item as a request for its key, with the times of the whole transaction.
 
-use super::clients::{Found, PendingCall, shown_state};
+use super::clients::{Found, PendingCall, latest_number, shown_state};
+use crate::clients::numbers;
 use crate::clients::operators::TEMP_KEYSPACE;
-use crate::clients::{number, numbers};
 use crate::history::register::{Expect, Value};
 use crate::history::{RegisterEvent, ShownState};
 use crate::plan::{DEADLINE_MS, MS, START_MS};
@@ -194,7 +194,7 @@ impl World {
                 event.seen = Some(ShownState::List(document.clone()));
                 document.last().copied()
             } else if items[at].action == ItemAction::Get {
-                let value = value.as_deref().map(number);
+                let value = latest_number(value.as_deref(), *expires_ms);
                 event.seen = Some(ShownState::Value { value, revision, expires_ms: *expires_ms, ballot: ballots[at] });
                 value
             } else {
