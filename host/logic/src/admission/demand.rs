@@ -48,8 +48,8 @@ impl Class {
 pub(super) struct FlowId {
     pub(super) keyspace: KeyspaceId,
     pub(super) class: Class,
-    /// Whether the requests may wait for another region.
-    may_be_far: bool,
+    /// The requests that wait for a region which is cut off must not hold up those for another one.
+    reach: Reach,
     /// Whether the flow has calls of several requests, which take longer than one.
     has_calls: bool,
 }
@@ -68,8 +68,8 @@ impl FlowId {
             _ => Class::Write,
         };
         let keyspace = request.operation.first_keyspace();
-        let may_be_far = matches!(request.reach, Reach::All | Reach::Named(_));
-        Self { keyspace, class, may_be_far, has_calls: request.part != CallPart::Whole }
+        let reach = if matches!(request.reach, Reach::RegionOf(_)) { Reach::Own } else { request.reach };
+        Self { keyspace, class, reach, has_calls: request.part != CallPart::Whole }
     }
 }
 

@@ -4,7 +4,7 @@ use crate::cluster::State;
 use crate::model::id::{NodeId, RegionId};
 
 /// In which regions a request needs its quorum. That matters only in a regional keyspace.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Reach {
     /// In the region of the node that has the request.
     #[default]
